@@ -152,41 +152,34 @@ struct Proof {
     open: Vec<Evidence>,
     /// This node has every commit from before this moment.
     reached: Option<Moment>,
-    last: Heard,
-    /// When the question of `last` was asked.
+    /// The last answer. It stays true while the primary is silent.
+    last: Option<Heard>,
+    /// The last question got no answer.
+    is_silent: bool,
+    /// When that question was asked.
     last_asked_at: Option<Instant>,
 }
 
-/// The outcome of the last question.
-#[derive(Default)]
-enum Heard {
-    #[default]
-    NotAsked,
-    Silence,
-    Answer {
-        evidence: Evidence,
-        /// The moment of the first answer that had these positions.
-        same_since: Option<Moment>,
-    },
+struct Heard {
+    evidence: Evidence,
+    /// The moment of the first answer that had these positions.
+    same_since: Option<Moment>,
 }
 
 impl Proof {
     fn add(&mut self, mut evidence: Evidence) {
         let same_since = match &self.last {
-            Heard::Answer {
-                evidence: last,
-                same_since,
-            } if last.token == evidence.token => {
+            Some(last) if last.evidence.token == evidence.token => {
                 // `Recent` need not compare its databases with the same list again.
-                evidence.token = last.token.clone();
-                same_since.or(evidence.moment)
+                evidence.token = last.evidence.token.clone();
+                last.same_since.or(evidence.moment)
             }
             _ => evidence.moment,
         };
-        self.last = Heard::Answer {
+        self.last = Some(Heard {
             evidence: evidence.clone(),
             same_since,
-        };
+        });
         if self.open.len() == KEPT {
             // Every other one: a long bound can do with few, and a short one with the last.
             let mut keep = false;
@@ -280,9 +273,10 @@ impl Confirm {
     }
 
     async fn find_out(self: Arc<Self>, asked_at: Instant) -> Option<Evidence> {
-        let base = match &self.proof.lock().last {
-            Heard::Answer { evidence, .. } => Some(evidence.clone()),
-            Heard::NotAsked | Heard::Silence => None,
+        let base = {
+            let proof = self.proof.lock();
+            let last = proof.last.as_ref().filter(|_| !proof.is_silent);
+            last.map(|last| last.evidence.clone())
         };
         let since = base.as_ref().and_then(|base| base.list.as_deref());
         let listed = self.list(since).await;
@@ -292,9 +286,9 @@ impl Confirm {
         // A later question may have been answered first.
         if proof.last_asked_at <= Some(asked_at) {
             proof.last_asked_at = Some(asked_at);
-            match &evidence {
-                Some(evidence) => proof.add(evidence.clone()),
-                None => proof.last = Heard::Silence,
+            proof.is_silent = evidence.is_none();
+            if let Some(evidence) = &evidence {
+                proof.add(evidence.clone());
             }
             proof.settle(&self.positions);
         }
@@ -337,17 +331,18 @@ impl Confirm {
         proof.reached >= Some(moment)
     }
 
-    /// Returns a moment by which the primary had these positions, unless the primary is silent.
+    /// Returns a moment by which the primary had these positions, unless it cannot be known.
     /// First `complete` gets the primary's last list, and may add positions.
     pub(super) fn moment_after(
         &self,
         token: &mut Token,
         complete: impl FnOnce(&Arc<Token>, &mut Token),
     ) -> Option<Moment> {
-        let Heard::Answer {
+        let proof = self.proof.lock();
+        let Some(Heard {
             evidence,
             same_since,
-        } = &self.proof.lock().last
+        }) = &proof.last
         else {
             static NO_LIST: LazyLock<Arc<Token>> = LazyLock::new(Arc::default);
             complete(&NO_LIST, token);
@@ -357,6 +352,9 @@ impl Confirm {
         if token.iter().all(|(db, seen)| evidence.token.has(db, seen)) {
             return *same_since;
         }
+        if proof.is_silent {
+            return None;
+        }
         // The primary read its clock after it was asked, so that clock is at most here by now.
         let age = evidence.asked_at.elapsed();
         Some(evidence.moment?.plus(age + age / DRIFT))
@@ -364,15 +362,14 @@ impl Confirm {
 
     /// Returns the moment of the primary's last list, if that was asked for at `since` or later.
     pub(super) fn moment_since(&self, since: Instant) -> Option<Moment> {
-        match &self.proof.lock().last {
-            Heard::Answer { evidence, .. } if evidence.asked_at >= since => evidence.moment,
-            _ => None,
-        }
+        let proof = self.proof.lock();
+        let evidence = &proof.last.as_ref()?.evidence;
+        evidence.moment.filter(|_| evidence.asked_at >= since)
     }
 
     /// Returns whether the last question got no answer.
     pub(super) fn is_primary_silent(&self) -> bool {
-        matches!(self.proof.lock().last, Heard::Silence)
+        self.proof.lock().is_silent
     }
 
     async fn fetch(&self, peer: &Arc<Peer>, since: Option<&str>) -> Option<List> {

@@ -207,7 +207,7 @@ fn a_response_looks_at_no_more_databases_beside_a_thousand_tenants_than_beside_t
             site.node.put("new", 2, 1);
             site.node.look_count.store(0, Ordering::Relaxed);
             let answer = site.ask(&request);
-            assert_eq!(answer.contains("position: *:"), is_primary, "{answer}");
+            assert!(answer.contains("position: *:"), "{answer}");
             site.node.look_count.load(Ordering::Relaxed)
         });
         // A replica passes over the databases in its token. Commits within one millisecond decide

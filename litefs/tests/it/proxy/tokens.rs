@@ -26,6 +26,18 @@ fn moment(answer: &Answer) -> String {
     token.split('~').next().unwrap().to_owned()
 }
 
+/// Makes more databases than a token has room for, and waits until a replica has them.
+fn add_tenants(primary: &Site, replica: &Site) {
+    for no in 0..10 {
+        let name = format!("tenant-{no:036}.db");
+        let tenant = primary.node.open(&name);
+        tenant.execute_batch("CREATE TABLE t(x)").unwrap();
+        wait_for("the tenant", || {
+            (replica.node.pos(&name)).is_some_and(|pos| Some(pos) == primary.node.pos(&name))
+        });
+    }
+}
+
 #[test]
 fn a_write_that_other_tenants_push_out_of_the_token_is_still_read() {
     let dir = litefs_testkit::fixture!();
@@ -33,20 +45,7 @@ fn a_write_that_other_tenants_push_out_of_the_token_is_still_read() {
     let current = Site::replica(dir.path(), "current", primary.node.port, "");
     relay.close();
     let written = ask(late.proxy, "POST", "/add", "", "x").cookie().unwrap();
-    for i in 0..8 {
-        let name = format!("tenant-{i:036}.db");
-        primary
-            .node
-            .open(&name)
-            .execute_batch("CREATE TABLE t(x)")
-            .unwrap();
-        wait_for("the tenant", || {
-            current
-                .node
-                .pos(&name)
-                .is_some_and(|pos| Some(pos) == primary.node.pos(&name))
-        });
-    }
+    add_tenants(&primary, &current);
     // The tenants' positions would hold a read back by themselves, so only the moment is sent.
     let [of_primary, of_replica] =
         [&primary, &current].map(|site| moment(&get(site.proxy, "/count", &with(&written))));
@@ -164,4 +163,25 @@ fn a_replica_that_is_far_behind_has_the_primary_answer_without_a_wait() {
         get(replica.proxy, "/count", &with(&token)).body,
         "primary 3"
     );
+}
+
+#[test]
+fn a_read_without_a_primary_fills_a_token_that_no_node_answers_with_older_rows() {
+    let dir = litefs_testkit::fixture!();
+    let (mut primary, relay, late) = pair(dir.path(), ", wait-timeout: 500ms");
+    let current = Site::replica(dir.path(), "current", primary.node.port, "");
+    relay.close();
+    assert_eq!(ask(primary.proxy, "POST", "/add", "", "x").status, 201);
+    add_tenants(&primary, &current);
+    primary.node.kill();
+    wait_for("the replica to miss its primary", || {
+        let strong = "Litefs-Consistency: strong\r\n";
+        get(current.proxy, "/count", strong).status >= 500
+    });
+    let eventual = "Litefs-Consistency: eventual\r\n";
+    let read = get(current.proxy, "/count", eventual);
+    assert_eq!(read.body, "current 2");
+    let token = read.header("litefs-position").unwrap();
+    assert!(token.starts_with("*:"), "{token}");
+    assert_ne!(get(late.proxy, "/count", &with(&token)).body, "replica 1");
 }

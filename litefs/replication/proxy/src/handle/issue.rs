@@ -151,11 +151,10 @@ impl Proxy {
         let of_stream = own.and_then(|moment| {
             let mut token = token.clone();
             token.rest = token.rest.max(Some(moment));
-            let token = for_client(&self.shortened(token, has_more, true)?);
+            let token = for_client(&self.shortened(token, has_more));
             HeaderValue::try_from(token.to_text()).ok()
         });
-        let token = self.shortened(token, has_more, is_write);
-        let token = token.unwrap_or_else(|| caller.clone());
+        let token = self.shortened(token, has_more);
         let needs_cookie = is_write || !ended.is_empty() || !is_unmoved && token != *caller;
         let issued = (self.texts.issued).get((token, is_write), |(token, ..)| {
             Arc::new(Issued::new(&for_client(token), is_write))
@@ -207,13 +206,11 @@ impl Proxy {
         token
     }
 
-    /// Makes a token short enough to issue. Returns nothing for a read that would need a moment
-    /// while no primary answers: no node could serve the client's next read. `has_more` says that
-    /// the token lacks recent positions already.
-    fn shortened(&self, mut token: Token, has_more: bool, is_write: bool) -> Option<Token> {
+    /// Makes a token short enough to issue. `has_more` says that it lacks recent positions already.
+    fn shortened(&self, mut token: Token, has_more: bool) -> Token {
         let mut left_out = self.positions.shorten(&mut token, &self.config.named);
         if left_out.is_empty() && !has_more {
-            return Some(token);
+            return token;
         }
         let moment = match self.node.cluster.leased_epoch() {
             Some(epoch) => Some(Moment::now(epoch)),
@@ -227,13 +224,12 @@ impl Proxy {
         };
         let moment = match moment {
             Some(moment) if !left_out.is_newer_than(moment.epoch) => moment,
-            None if !is_write => return None,
             _ => {
                 let epochs = left_out.iter().filter_map(|(_, seen)| seen.epoch);
                 Moment::end_of(epochs.max().unwrap_or_default())
             }
         };
         token.rest = token.rest.max(Some(moment));
-        Some(token)
+        token
     }
 }
