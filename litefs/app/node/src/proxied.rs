@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
@@ -399,6 +400,10 @@ impl GatePort for Proxied {
 
     fn holder(&self) -> Option<litefs_rpc::early::Holder> {
         early::holder(&self.ports)
+    }
+
+    fn late_closes(&self, since: std::time::Instant) -> Option<Waiting> {
+        Some(litefs_files::late_closes(self.files.as_ref()?, since)?.boxed())
     }
 
     fn history(&self) -> u64 {

@@ -205,6 +205,11 @@ pub trait GatePort: Send + Sync + 'static {
     fn holder(&self) -> Option<early::Holder> {
         None
     }
+    /// Returns a wait for the replicated files that programs have opened since a moment, and are
+    /// about to close (INV-FILES-14).
+    fn late_closes(&self, _since: std::time::Instant) -> Option<Waiting> {
+        None
+    }
     /// Returns the history number. It changes when the node loses a commit that programs could see.
     fn history(&self) -> u64;
     /// Returns a time after the last write to a gated database that could not be captured. No mark

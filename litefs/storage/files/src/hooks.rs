@@ -211,6 +211,8 @@ impl Files {
     /// # Errors
     /// The errno for the program.
     pub fn finished(&self, file: &KnownFile, how: Finish) -> Result<(), Errno> {
+        let opened_at = file.openers().iter().map(|opener| opener.at).max();
+        let _call = opened_at.map(|time| self.closes.begin(time));
         self.wait_for_start();
         // The store gives such a database up after some seconds (`db::primary::stand_in`).
         let until = Instant::now() + START_PATIENCE;
@@ -352,6 +354,7 @@ impl Files {
             return act();
         }
         let writer = self.writer();
+        let _call = matches!(change, Change::Open(..)).then(|| self.opens.begin(writer.began));
         if !writer.may_write() {
             if matches!(change, Change::Remove(_) | Change::Rename(..)) {
                 self.state.lock().own.halves.forget(first);

@@ -15,6 +15,7 @@
 //! | `locks` | keeps the inode of a locked file, and finds updates that are lost under a lock |
 //! | `record`, `upload`, `writing`, `batch` | write a program's change into the table |
 //! | `drafts`, `draft_rows`, `mappings`, `inheritance`, `unclosed` | keep the files that stay open through a kill |
+//! | `late_closes` | holds a response whose program has yet to close its upload |
 //! | `overlap` | settles a file that two nodes have written at once |
 //! | `room` | refuses files that would fill a volume |
 //! | `place`, `staging` | make the real files follow the table |
@@ -49,6 +50,8 @@
 //! - INV-FILES-12: another node's version does not replace a file that a program here has locked.
 //! - INV-FILES-13: a file that stays open on the primary reaches the table within five seconds of
 //!   a write. No node shows that version before the next primary has taken over.
+//! - INV-FILES-14: the response to a write waits for each file that was opened during the request,
+//!   if that file's close begins within a quarter of a second.
 //!
 //! This crate knows `db` and `store`, but no connection.
 
@@ -66,6 +69,7 @@ mod halves;
 mod hooks;
 mod inheritance;
 pub mod kept;
+mod late_closes;
 mod local;
 mod locks;
 mod maintenance;
@@ -102,6 +106,7 @@ use parking_lot::{Condvar, Mutex};
 pub use self::error::Error;
 pub use self::extract::{Extracted, check_output, extract};
 pub use self::first_table::make_first_table;
+pub use self::late_closes::late_closes;
 pub use self::local::{FILE as PLACED_FILE, remove as forget_placed};
 pub use self::past::Past;
 pub use self::restore::undo_files;
@@ -181,6 +186,8 @@ pub struct Files {
     settings: Settings,
     tree: Tree,
     claims: Claims,
+    opens: late_closes::Calls,
+    closes: late_closes::Calls,
     /// Held by the one upload of a replica whose batches are large. Order: after the claims.
     far_turn: Mutex<()>,
     /// Held by the one thread that asks for a loan. Order: after `far_turn`.
@@ -247,6 +254,8 @@ impl Files {
             store,
             settings,
             claims: Claims::default(),
+            opens: late_closes::Calls::default(),
+            closes: late_closes::Calls::default(),
             far_turn: Mutex::default(),
             placing: Mutex::default(),
             local,

@@ -4,6 +4,7 @@ mod calls;
 mod costs;
 mod early;
 mod features;
+mod late_closes;
 mod uncovered;
 mod valves;
 

@@ -4,9 +4,11 @@ The query is the name of the database. POST adds its body as a row. GET / lists 
 those in memory, /stream sends the list whenever it changes, /socket does so after an upgrade,
 /large sends 32 MiB, and /history the header of the proxy. /visit adds a row, and /forge
 responds with the headers of an early response. /events is /stream as an event stream, and
-/trailer adds a row between its body and its trailer.
+/trailer adds a row between its body and its trailer. PUT /late writes its body to the file of the
+query, and closes that after the response. PUT /open never closes it.
 """
 
+import os
 import sqlite3
 import sys
 import time
@@ -53,6 +55,14 @@ class Remembers(BaseHTTPRequestHandler):
         run(self.path.partition("?")[2], "INSERT INTO t(v) VALUES(?)", value)
         memory.append(value)
         self.reply("added")
+
+    def do_PUT(self) -> None:
+        path, _, name = self.path.partition("?")
+        file = os.open(f"{sys.argv[2]}/{name}", os.O_WRONLY | os.O_CREAT)
+        os.write(file, self.rfile.read(int(self.headers["content-length"])))
+        self.reply("written")
+        if path == "/late":
+            os.close(file)
 
     def do_GET(self) -> None:
         path, _, name = self.path.partition("?")

@@ -59,6 +59,11 @@ impl Proxy {
         let lasting = (is_lasting && is_followed).then(|| self.begin_stream(inbound));
         inbound.kept.stream = lasting.clone().flatten().filter(|_| is_socket);
         let mut answer = upgrade::pass(inbound, answer);
+        if !inbound.method.is_safe()
+            && let Some(closes) = self.node.gate.late_closes(inbound.started)
+        {
+            closes.await;
+        }
         if is_shared && is_unframed && inbound.routed.is_forwarded && self.config.is_primary_only {
             answer
                 .headers_mut()
