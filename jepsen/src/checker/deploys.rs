@@ -24,6 +24,10 @@ pub struct Rollout {
     pub has_served: bool,
     /// The suite injected a fault meanwhile.
     pub had_fault: bool,
+    /// How many tries litefs lists.
+    pub try_count: usize,
+    /// How often its migration has started.
+    pub start_count: usize,
     /// How many of its tries litefs says that it has undone.
     pub undone_count: usize,
     /// How many of its tries litefs says that it could not undo.
@@ -78,13 +82,14 @@ impl Deploys {
         (!self.rollouts.is_empty()).then(|| {
             format!(
                 "deploys: {} served, {} of them with a migration; {} failed, {} of them bad; \
-                 {} tries undone, {} not undone",
+                 {} tries undone, {} not undone; {} starts of migrations",
                 count(|rollout| rollout.has_served),
                 count(|rollout| rollout.has_served && rollout.has_migration),
                 count(|rollout| !rollout.has_served),
                 count(|rollout| !rollout.has_served && rollout.is_bad),
                 sum(|rollout| rollout.undone_count),
                 sum(|rollout| rollout.kept_count),
+                sum(|rollout| rollout.start_count),
             )
         })
     }
@@ -150,6 +155,12 @@ impl Rollout {
             (false, false) if !self.had_fault => all.push(format!("the good release {no} failed")),
             _ => {}
         }
+        if self.start_count > self.try_count {
+            all.push(format!(
+                "the migration of release {no} started {} times in {} tries",
+                self.start_count, self.try_count
+            ));
+        }
         let excused_count = if self.has_migration { writer_count } else { 0 };
         if self.kept_count > excused_count {
             all.push(format!(
@@ -187,6 +198,8 @@ mod tests {
         is_bad: false,
         has_served: true,
         had_fault: false,
+        try_count: 1,
+        start_count: 1,
         undone_count: 0,
         kept_count: 0,
         repaired: None,
@@ -243,6 +256,19 @@ mod tests {
                 "{runs:?}"
             );
         }
+    }
+
+    #[test]
+    fn a_migration_starts_once_in_each_try() {
+        let again = |try_count| Rollout {
+            try_count,
+            start_count: 2,
+            ..GOOD
+        };
+        assert_eq!(
+            [1, 2].map(|count| is_right(again(count), &[WHOLE], &[])),
+            [false, true]
+        );
     }
 
     #[test]

@@ -308,6 +308,31 @@ fn voters_stay_awake_while_their_wake_fails() {
 }
 
 #[test]
+fn voters_stay_awake_while_one_has_a_problem_of_its_own() {
+    let dir = litefs_testkit::fixture!();
+    let platform = Platform::start(dir.path(), [3, 0], false);
+    let socket = platform.socket(0);
+    wait_for("three voters", || platform.voters(0).len() == 3);
+    // The primary is the first.
+    let voter = platform.voters(0)[2];
+    let lost = platform.nodes.lock().unwrap()[voter]
+        .data()
+        .join("lost-files");
+    std::fs::create_dir_all(lost.join("1")).unwrap();
+    std::fs::write(lost.join("1/photo"), "only here").unwrap();
+    wait_for("the problem", || {
+        platform.json(0, "status")["verdict"]["state"] == "degraded"
+    });
+    drop(socket);
+    wait_for("the warning", || {
+        platform.logs().contains("this node stays awake")
+    });
+    assert_eq!(platform.awake(), [0, 1, 2]);
+    std::fs::remove_dir_all(lost).unwrap();
+    platform.until_awake_count(0);
+}
+
+#[test]
 fn voters_that_boot_slowly_are_no_incident() {
     let dir = litefs_testkit::fixture!();
     let platform = Platform::start(dir.path(), [3, 0], false);

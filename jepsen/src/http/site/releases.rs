@@ -20,6 +20,8 @@ use crate::http::shop::pictures;
 
 /// The file of `outside` that lists the programs which met another schema than their own.
 const MISMATCHES: &str = "wrong-schemas";
+/// The file of `outside` that has the number of a release for each start of its migration.
+const STARTS: &str = "migration-starts";
 /// Begins the names of the files of [`Release::go_back`].
 const GONE_BACK: &str = "gone-back";
 /// The migration pauses so long between two steps, so that visitors and faults can come between.
@@ -82,6 +84,12 @@ impl Release {
         Ok(fs::write(outside.join(self.gone_back(schema)), "")?)
     }
 
+    /// Returns how often its migration has started, by the directory of `outside`.
+    pub(crate) fn start_count(no: u32, outside: &Path) -> Result<usize> {
+        let starts = outside::count_lines(&outside.join(STARTS))?;
+        Ok(starts.get(&no.to_string()).copied().unwrap_or(0))
+    }
+
     fn gone_back(self, schema: u32) -> String {
         format!("{GONE_BACK}-{}-{schema}", self.no)
     }
@@ -91,6 +99,7 @@ impl Release {
         if !self.has_migration() {
             return Ok(());
         }
+        outside::append(STARTS, &self.no.to_string())?;
         let set_schema =
             |db| Connection::open(db)?.pragma_update(None, "user_version", self.schema);
         set_schema(MAIN)?;

@@ -100,7 +100,7 @@ pub(super) fn roll_out(
         admit(cluster, first)?;
     }
     let repaired = is_down.then(now);
-    let counted = count_tries(&cluster.nodes[first], rollout)?;
+    let counted = count_tries(cluster, first, rollout)?;
     cluster.injected.rollouts[index] = Rollout {
         repaired,
         ..counted
@@ -165,7 +165,7 @@ fn try_out(
         had_fault: fault.is_some(),
         ..Rollout::default()
     };
-    let rollout = count_tries(&cluster.nodes[first], rollout)?;
+    let rollout = count_tries(cluster, first, rollout)?;
     cluster.note(format!("{rollout:?}"));
     cluster.injected.rollouts.push(rollout);
     if rollout.has_served {
@@ -175,14 +175,22 @@ fn try_out(
 }
 
 /// Adds what a node says of the failed tries. The checker compares that with the data.
-fn count_tries(node: &Node, rollout: Rollout) -> Result<Rollout> {
-    let (report, id) = (report(node), format!("r{}", rollout.no));
+fn count_tries(cluster: &Cluster, place: usize, rollout: Rollout) -> Result<Rollout> {
+    // In this order: a try is open before its migration starts.
+    let start_count = Release::start_count(rollout.no, &outside_dir(&cluster.settings.dir))?;
+    let (report, id) = (report(&cluster.nodes[place]), format!("r{}", rollout.no));
     let records = report["releases"]["records"].as_array();
     let records = records.context("the node lists no deploys")?.iter();
+    let all = records
+        .clone()
+        .chain([&report["releases"]["open"]["record"]]);
+    let try_count = all.filter(|record| record["release"] == id).count();
     let tries = records.filter(|record| record["release"] == id && record["hasMigrated"] == true);
     let count =
         |outcome: &str| (tries.clone().filter(|record| record["outcome"] == outcome)).count();
     Ok(Rollout {
+        try_count,
+        start_count,
         undone_count: count("failed") + count("interrupted"),
         kept_count: count("unfinished"),
         ..rollout

@@ -35,8 +35,12 @@ impl Processes for Supervised {
         Box::new(self.0.rest_workers(grace))
     }
 
-    fn spare_workers(&self, patience: Duration) -> Option<PausedWorkers> {
-        Some(Box::new(self.0.spare_workers(patience)?))
+    fn spare_workers(&self) -> PausedWorkers {
+        Box::new(self.0.spare_workers())
+    }
+
+    fn has_ending_workers(&self) -> bool {
+        self.0.has_ending_workers()
     }
 }
 
@@ -121,8 +125,8 @@ async fn supervise(
     super::announcer::ready(ports);
     if config.exec.is_empty() {
         tokio::select! {
-            () = signals.until_stop() => serving.sleeper.give_up(),
-            () = serving.sleeper.until_due() => {}
+            () = signals.until_stop() => serving.sleeper.ending.give_up(),
+            () = serving.sleeper.ending.until_due() => {}
         }
         return Ok(0);
     }
@@ -190,14 +194,14 @@ async fn run_programs(
                 }
                 supervisor.signal(signal);
             }
-            () = serving.sleeper.until_due() => return end_for_sleep(config, supervisor, joined, serving).await,
+            () = serving.sleeper.ending.until_due() => return end_for_sleep(config, supervisor, joined, serving).await,
             // The new role may remove the cause of a program's failure, such as a read-only
             // database.
             Ok(()) = role.changed() => supervisor.hurry(),
         }
     };
     let began = Instant::now();
-    serving.sleeper.give_up();
+    serving.sleeper.ending.give_up();
     serving.deploys.before_stop().await;
     let _rest = roles.programs.finish_work_for_stop(&roles.ports).await;
     serving.hand_over_first(config, joined).await;

@@ -210,14 +210,7 @@ impl RequestPort for Proxied {
 
     fn take_turn(&self, method: &hyper::Method, target: &str) -> BoxFuture<'_, LoanPause> {
         let prepared = self.borrower.prepare(method, target);
-        // The message of a WebSocket waits here. A request waits before it comes so far.
-        let is_message = method == hyper::Method::CONNECT;
-        Box::pin(async move {
-            if is_message {
-                self.roles.programs.until_resumed().await;
-            }
-            Box::new(prepared.await) as LoanPause
-        })
+        Box::pin(async move { Box::new(prepared.await) as LoanPause })
     }
 
     fn count_entry(&self, region: &str, is_write: bool) -> Option<Arc<()>> {

@@ -308,6 +308,12 @@ impl Desk {
         }
     }
 
+    /// Returns a problem that only this node can tell of. It asks no other node.
+    pub(crate) fn own_problem(&self) -> Option<String> {
+        let own = self.own_status(Detail::Databases, None);
+        doctor::problems::first_of_nodes(&put_together(own, Vec::new(), clock::wall_ms()))
+    }
+
     /// Asks all nodes, for the picked databases or for all.
     pub(crate) async fn gather(&self, detail: Detail, pick: Option<&Pick>) -> Status {
         let own = self.checked_status(detail, pick).await;

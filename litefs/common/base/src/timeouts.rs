@@ -35,6 +35,9 @@ pub const PROMOTE_AT_START: Duration = Duration::from_secs(30);
 
 /// The proxy waits this long for its program to listen.
 pub const TARGET_PATIENCE: Duration = Duration::from_secs(30);
+/// A write waits this long for a deploy. On a sixteenth of a core, Django takes most of that to
+/// migrate and boot. Many balancers give up after a minute.
+pub const DEPLOY_HOLD: Duration = Duration::from_secs(55);
 /// Writes that the releases hold for so long are a problem. A write may have waited for a handoff
 /// before, so the node says it before the first one is refused.
 pub const LONG_HOLD: Duration = Duration::from_secs(20);

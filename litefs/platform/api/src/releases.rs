@@ -78,7 +78,7 @@ pub fn failures(all: &Releases) -> Vec<Failure<'_>> {
         let is_same = |failure: &&mut Failure<'_>| {
             failure.first.release == record.release && failure.first.arrived_ms == record.arrived_ms
         };
-        if record.why.is_empty() {
+        if record.has_served() {
             ended_count = found.len();
         } else if let Some(failure) = found[ended_count..].iter_mut().find(is_same) {
             failure.last = record;
@@ -97,7 +97,7 @@ pub fn failures(all: &Releases) -> Vec<Failure<'_>> {
 /// Returns the last try of a release that has not served. Other nodes may serve the same release.
 #[must_use]
 pub fn last_failure<'a>(all: &'a Releases, release: &str) -> Option<&'a Record> {
-    (all.records.iter()).rfind(|record| record.release == release && !record.why.is_empty())
+    (all.records.iter()).rfind(|record| record.release == release && !record.has_served())
 }
 
 /// Returns the failed deploy whose changes remain, unless a release has served since.

@@ -43,7 +43,7 @@ pub(crate) async fn ask(cluster: &impl Cluster, wish: DeployStep) -> anyhow::Res
     Ok(reply)
 }
 
-/// Grants the part of a wish that concerns the releases. The caller moves the role, or pauses.
+/// Grants the part of a wish that concerns the releases. The caller moves the role.
 pub(crate) async fn grant(
     cluster: &impl Cluster,
     node: u64,
@@ -67,11 +67,10 @@ pub(crate) async fn grant(
             );
             propose(cluster, &releases.with_restored(*no, ledger.wall_ms())).await?;
         }
-        DeployStep::Pause | DeployStep::Resume | DeployStep::Role(_) => {}
+        DeployStep::Role(_) => {}
     }
     Ok(Reply {
         revision: ledger.releases().revision,
-        digest: 0,
     })
 }
 

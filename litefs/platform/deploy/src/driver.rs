@@ -1,6 +1,7 @@
 //! The loop of deploys: it collects the facts, and takes the step that `steps` names.
 
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
@@ -16,9 +17,9 @@ use crate::history::{Open, ReleaseState, Releases};
 use crate::host::{Cluster, Data, Launch, Programs, Setup, until};
 use crate::ledger::{CLAIM, Guard};
 use crate::messages::DeployStep;
-use crate::plan::{Arrival, Plan, Vacancy};
+use crate::plan::{Arrival, Order, Vacancy};
 use crate::serving::{Stage, site_report, stage};
-use crate::steps::{Done, Facts, Flags, Mode, Progress, Run, Step, next};
+use crate::steps::{Done, Facts, Flags, Mode, Passed, Progress, Run, Step, next};
 
 /// How often the loop looks at the programs of a trial.
 const LOOK: Duration = Duration::from_millis(50);
@@ -49,6 +50,9 @@ struct Driver<'a, C: Cluster, P, D> {
     /// It has tried a failed release again by itself, and the last try was undone.
     has_retried: bool,
     run: Option<Run>,
+    passed: Passed,
+    /// The releases at the last look.
+    seen: Arc<Releases>,
     turn: PrimaryTurn,
     /// The revision at which the primary has let this node go first, and the last renewal.
     claim: Option<(u64, Duration)>,
@@ -75,6 +79,8 @@ pub(crate) async fn run(
         commanded: None,
         has_retried: false,
         run: None,
+        passed: Passed::Nothing,
+        seen: cluster.ledger().releases(),
         turn: PrimaryTurn::default(),
         claim: None,
         hold: None,
@@ -116,8 +122,9 @@ impl<C: Cluster, P: Programs, D: Data> Driver<'_, C, P, D> {
         if !self.is_informed && self.cluster.has_caught_up() && ledger.is_settled() {
             let (release, all) = (ledger.release().unwrap_or_default(), ledger.releases());
             let saved = self.data.arrival();
-            let woken = (saved.as_ref().zip(setup.slept_ms))
-                .and_then(|(saved, ms)| saved.after_sleep(release, setup.digest, &all, ms));
+            let woken = (saved.as_ref().zip(setup.slept_ms)).and_then(|(saved, ms)| {
+                saved.after_sleep(release, setup.digest, &all, (ms, ledger.site()))
+            });
             self.arrival = woken.unwrap_or_else(|| {
                 Arrival::after(saved, release, setup.digest, &all, setup.started_ms)
             });
@@ -127,6 +134,7 @@ impl<C: Cluster, P: Programs, D: Data> Driver<'_, C, P, D> {
         let command = ledger.own().commanded;
         if self.is_informed && std::mem::replace(&mut self.commanded, command) != command {
             self.arrival = (self.arrival.clone()).commanded(&ledger.releases(), ledger.wall_ms());
+            self.passed = Passed::Nothing;
             self.data.store_arrival(&self.arrival).await;
         }
     }
@@ -141,7 +149,7 @@ impl<C: Cluster, P: Programs, D: Data> Driver<'_, C, P, D> {
     }
 
     /// Brings the facts up to date, and returns the releases to which they belong.
-    async fn look_around(&mut self) -> std::sync::Arc<Releases> {
+    async fn look_around(&mut self) -> Arc<Releases> {
         let (ledger, no) = (self.cluster.ledger(), self.turn_no());
         let releases = ledger.releases();
         if self.turn.no != no {
@@ -156,9 +164,7 @@ impl<C: Cluster, P: Programs, D: Data> Driver<'_, C, P, D> {
         }
         // The workers of an old release must not meet a newer schema.
         (self.programs).set_outdated(!self.is_on_trial() && self.is_outdated(&releases));
-        if let (Some(progress), Some(run)) = (self.programs.progress(), &mut self.run) {
-            (run.progress, run.is_set_up) = progress;
-        }
+        self.follow_trial(&releases);
         let now_ms = i64::try_from(self.cluster.uptime().as_millis()).unwrap_or(i64::MAX);
         self.vacancy.hear(&releases, ledger.site(), now_ms);
         let before = self.arrival.clone();
@@ -174,6 +180,27 @@ impl<C: Cluster, P: Programs, D: Data> Driver<'_, C, P, D> {
         releases
     }
 
+    /// Notes how far the programs are, and what their release has got past.
+    fn follow_trial(&mut self, releases: &Arc<Releases>) {
+        if let (Some(progress), Some(run)) = (self.programs.progress(), &mut self.run)
+            && std::mem::replace(&mut run.progress, progress) != run.progress
+            && let (Mode::Guarded, Progress::Failed(why)) = (run.mode, &run.progress)
+        {
+            let why = why.split(LAST_LINES).next();
+            tracing::info!(why, "the release starts again, with the data to itself");
+            self.passed = Passed::Guard;
+        }
+        let before = std::mem::replace(&mut self.seen, releases.clone());
+        let is_own = |Open { record, .. }: &Open| {
+            (&record.release, record.change) == (&self.arrival.release, self.arrival.change)
+        };
+        if (&before.records, before.is_replaced) != (&releases.records, releases.is_replaced) {
+            self.passed = Passed::Nothing;
+        } else if releases.open.is_none() && before.open.as_ref().is_some_and(is_own) {
+            self.passed = self.passed.max(Passed::Migration);
+        }
+    }
+
     fn facts<'a>(&'a self, releases: &'a Releases) -> Facts<'a> {
         let (ledger, setup, arrival) = (self.cluster.ledger(), self.setup, &self.arrival);
         let open = releases.open.as_ref().map(Open::id);
@@ -185,6 +212,7 @@ impl<C: Cluster, P: Programs, D: Data> Driver<'_, C, P, D> {
             node: &setup.hostname,
             now_ms: ledger.wall_ms(),
             run: self.run.as_ref(),
+            passed: self.passed,
             done: &self.turn.done,
             has_savepoint: open.is_some() && self.data.savepoint() == open,
             is: Flags {
@@ -194,6 +222,7 @@ impl<C: Cluster, P: Programs, D: Data> Driver<'_, C, P, D> {
                 able: setup.is_candidate && self.is_informed && !ledger.own().is_stopping,
                 first: self.claim.is_some_and(|(at, _)| at == releases.revision),
                 watchful: setup.is_watchful,
+                migrator: setup.has_migration,
                 stand_in: self.turn.stands_in,
                 primary_only: setup.is_primary_only,
                 commanded: self.commanded.is_some_and(|at| match open {
@@ -210,7 +239,8 @@ impl<C: Cluster, P: Programs, D: Data> Driver<'_, C, P, D> {
         let facts = self.facts(&releases);
         let (step, stage) = (next(&facts), self.publish(&facts));
         let launch = Launch {
-            skips_migration: !facts.migrates(),
+            skips_migration: !facts.starts_migration(),
+            may_hand_back: self.setup.is_watchful && self.vacancy.is_site_up(),
             is_first: releases.current().is_none(),
         };
         self.guard(&releases, stage);
@@ -322,7 +352,7 @@ impl<C: Cluster, P: Programs, D: Data> Driver<'_, C, P, D> {
             }
             (Stage::Current, _) => tracing::info!(release, "this node has the current release"),
             (Stage::Deploying, _)
-                if facts.plan == Plan::Deploy && !facts.arrival.is_ordered(releases) =>
+                if facts.arrival.order(releases, facts.vacancy) == Order::Stopgap =>
             {
                 tracing::warn!(
                     release,
@@ -381,13 +411,22 @@ impl<C: Cluster, P: Programs, D: Data> Driver<'_, C, P, D> {
                 self.claim = Some((releases.revision, cluster.uptime()));
             }
             Step::Start(mode) => {
-                if *mode != Mode::Plain {
+                if *mode != Mode::Plain && self.passed == Passed::Nothing {
                     self.vacancy.count_try();
                 }
                 self.start(*mode, launch);
             }
-            Step::Allow(mode) => self.allow(*mode, launch).await?,
             Step::Stop => self.stop().await?,
+            Step::HandBack => {
+                tracing::info!("the migration has changed nothing, so the current release goes on");
+                self.stop().await?;
+                // It still goes first, and renews that claim at once.
+                (self.hold, self.claim) = (None, Some((releases.revision, Duration::ZERO)));
+                // A node that keeps the role boots with the data to itself.
+                if let Some((to, Fitness::Serving)) = cluster.fittest().await {
+                    cluster.pass_role(to).await?;
+                }
+            }
             Step::TakeRole => {
                 let answers = (self.run.iter()).any(|run| run.progress == Progress::Answers);
                 self.take_role(releases.open.is_none() && !answers).await?;
@@ -411,41 +450,22 @@ impl<C: Cluster, P: Programs, D: Data> Driver<'_, C, P, D> {
                 self.turn.done = Done::Undone(undone.map_err(|error| format!("{error:#}")));
             }
             Step::Propose(next) => propose(cluster, next).await?,
-            Step::Report(record) => drop(ask(cluster, DeployStep::Note(record.clone())).await?),
         }
         Ok(())
     }
 
     fn start(&mut self, mode: Mode, launch: Launch) {
-        self.run = Some(Run {
-            mode,
-            try_revision: self.arrival.try_revision,
-            migrates: !launch.skips_migration,
-            progress: Progress::Starting,
-            is_set_up: false,
-        });
-        match mode {
-            Mode::Plain => self.programs.run_plainly(),
-            _ => self.programs.start_trial(launch, mode != Mode::Guarded),
+        let (ledger, progress) = (self.cluster.ledger(), Progress::Starting);
+        let has_passed_trial = self.run.replace(Run { mode, progress }).is_some();
+        if mode != Mode::Plain {
+            return self.programs.start_trial(launch, mode != Mode::Guarded);
         }
-    }
-
-    async fn allow(&mut self, mode: Mode, mut launch: Launch) -> anyhow::Result<()> {
-        let ledger = self.cluster.ledger();
-        if mode == Mode::Plain {
+        if has_passed_trial {
             ledger.set_guard(None);
-            self.start(mode, launch);
-            // It has passed its trial, and keeps the role without a second answer.
-            ledger.change_own(|own| own.is_booting = false);
-        } else if self.programs.open_trial().await? {
-            self.run.iter_mut().for_each(|run| run.mode = mode);
-        } else {
-            tracing::info!("the release has to write: it starts again, with the data to itself");
-            launch.skips_migration |= self.programs.is_past_migration();
-            self.stop().await?;
-            self.start(mode, launch);
         }
-        Ok(())
+        self.programs.run_plainly();
+        // After a trial it keeps the role without a second answer.
+        ledger.change_own(|own| own.is_booting &= !has_passed_trial);
     }
 
     async fn stop(&mut self) -> anyhow::Result<()> {

@@ -1,8 +1,9 @@
 //! The releases of a cluster. Raft keeps them, and each stream carries them before its commits.
 
+use litefs_mutation::mutated;
 use serde::{Deserialize, Serialize};
 
-/// Older records are forgotten.
+/// Of older records only the order of their releases is kept.
 const MAX_RECORD_COUNT: usize = 32;
 /// A release has failed after so many interruptions in a row. Its migration may use up the memory.
 pub(crate) const MAX_INTERRUPTIONS: usize = 3;
@@ -52,8 +53,6 @@ pub struct Record {
     pub has_migrated: bool,
     /// A newer release had served, so the migration of this one did not run.
     pub is_rollback: bool,
-    /// All entries of `exec` before the last one have succeeded, and the data has what they wrote.
-    pub is_set_up: bool,
     /// Why it has not served.
     pub why: String,
     /// Names the change of settings that this deploy has tried. Zero if there was none.
@@ -73,6 +72,19 @@ impl Record {
     #[must_use]
     pub fn has_changed_data(&self) -> bool {
         self.has_migrated && matches!(self.outcome, Outcome::Served | Outcome::Unfinished)
+    }
+
+    /// Returns whether `restore --before-deploy` may go back to before this deploy.
+    fn is_target(&self) -> bool {
+        match self.outcome {
+            Outcome::Failed | Outcome::Interrupted => false,
+            Outcome::Served | Outcome::Restored => !self.is_rollback && self.change == 0,
+            Outcome::Unfinished => !self.is_rollback,
+        }
+    }
+
+    fn has_come_to_data(&self) -> bool {
+        self.outcome == Outcome::Served || self.has_changed_data()
     }
 }
 
@@ -125,6 +137,14 @@ pub struct Releases {
     pub open: Option<Open>,
     /// A restore or an import has replaced a database since the last deploy that has served.
     pub is_replaced: bool,
+    /// A digest of each release that came to the data by a record which is gone, oldest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub earlier: Vec<u64>,
+}
+
+/// Stored, so it must never change.
+fn digest(release: &str) -> u64 {
+    crc_fast::checksum(crc_fast::CrcAlgorithm::Crc64Nvme, release.as_bytes())
 }
 
 impl Releases {
@@ -162,17 +182,26 @@ impl Releases {
     /// that syncs its schema would drop the newer columns.
     #[must_use]
     pub fn is_older(&self, release: &str) -> bool {
-        let counts =
-            |record: &&Record| record.outcome == Outcome::Served || record.has_changed_data();
-        let all = || self.records.iter().filter(counts);
-        let first_no = |id: &str| {
-            let first = all().find(|record| record.release == id && !record.is_rollback);
-            first.map(|record| record.no)
-        };
-        let own_no = first_no(release);
-        // The first record of a release that has only rolled back is forgotten.
-        all().any(|record| record.release == release)
-            && (own_no.is_none() || all().any(|record| first_no(&record.release) > own_no))
+        let (ranked, own) = (self.ranked(&self.records), digest(release));
+        match ranked.contains(&own) {
+            true => ranked.last() != Some(&own),
+            // 0.6.0 has forgotten its first record, and has kept a rollback to it.
+            false => {
+                (self.records.iter()).any(|old| old.release == release && old.has_come_to_data())
+            }
+        }
+    }
+
+    /// Returns `earlier`, and then the further releases that these records have brought.
+    fn ranked(&self, records: &[Record]) -> Vec<u64> {
+        let mut ranked = self.earlier.clone();
+        for record in records.iter().filter(|record| !record.is_rollback) {
+            let own = digest(&record.release);
+            if record.has_come_to_data() && !ranked.contains(&own) {
+                ranked.push(own);
+            }
+        }
+        ranked
     }
 
     /// Returns the release whose place the current one holds as a stopgap, unless a failed deploy
@@ -218,21 +247,34 @@ impl Releases {
         }
     }
 
-    /// Returns the deploy that `restore --before-deploy` takes back: the last one whose release may
-    /// have written. A rollback does not count. Of several tries that have left changes, it is the
-    /// first.
+    /// Returns the deploy that `restore --before-deploy` takes back: the last one that has brought
+    /// a release, or this release. A rollback or a trial of settings is none. It goes back over
+    /// tries that have left changes, and over repetitions that have changed nothing.
     #[must_use]
-    pub fn last_deploy(&self) -> Option<&Record> {
-        let counts = |record: &&Record| {
-            !record.is_rollback && !matches!(record.outcome, Outcome::Failed | Outcome::Interrupted)
-        };
+    pub fn last_deploy(&self, release: Option<&str>) -> Option<&Record> {
         let open = self.open.iter().map(|open| &open.record);
-        let mut all = open.chain(self.records.iter().rev().filter(counts));
-        let last = all.next()?;
-        let is_try = |record: &&Record| {
-            record.outcome == Outcome::Unfinished && record.release == last.release
-        };
-        all.take_while(is_try).last().or(Some(last))
+        let mut all = open.chain(self.records.iter().rev().filter(|old| old.is_target()));
+        let mut first = all.find(|record| release.is_none_or(|id| id == record.release))?;
+        for earlier in all {
+            let is_repeated = [earlier, first].map(|record| record.outcome) == [Outcome::Served; 2]
+                && !first.has_migrated;
+            if earlier.release != first.release
+                || earlier.outcome != Outcome::Unfinished && !is_repeated
+            {
+                break;
+            }
+            first = earlier;
+        }
+        Some(first)
+    }
+
+    /// Returns the next revision, in which the open deploy has left no change and no record.
+    pub(crate) fn with_closed(&self) -> Releases {
+        Releases {
+            revision: self.revision + 1,
+            open: None,
+            ..self.clone()
+        }
     }
 
     /// Returns the next revision, in which this deploy is open.
@@ -260,7 +302,7 @@ impl Releases {
     pub fn with_ended(&self, mut record: Record) -> Releases {
         let revision = self.revision + 1;
         record.no = self.open.as_ref().map_or(revision, |it| it.record.no);
-        let mut records = self.records.clone();
+        let (mut records, mut earlier) = (self.records.clone(), self.earlier.clone());
         if records.len() >= MAX_RECORD_COUNT {
             // Failures must not push out the records that decide who serves and who migrates.
             let current_no = self.current().map_or(0, |current| current.no);
@@ -268,7 +310,11 @@ impl Releases {
             let failure =
                 (older.iter()).position(|old| !old.has_served() && !old.has_changed_data());
             let oldest = older.iter().position(|old| old.no != current_no);
-            records.remove(failure.or(oldest).unwrap_or(0));
+            let index = failure.or(oldest).unwrap_or(0);
+            if records[index].has_come_to_data() && !mutated!(RanksForgotten) {
+                earlier = self.ranked(&records[..=index]);
+            }
+            records.remove(index);
         }
         let is_replaced = self.is_replaced && record.outcome != Outcome::Served;
         records.push(record);
@@ -276,6 +322,7 @@ impl Releases {
             revision,
             records,
             is_replaced,
+            earlier,
             open: None,
         }
     }

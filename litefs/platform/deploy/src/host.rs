@@ -25,6 +25,8 @@ pub(crate) struct Setup {
     pub(crate) is_candidate: bool,
     /// See `Flags::watchful`.
     pub(crate) is_watchful: bool,
+    /// An entry of `exec` has `migrate`.
+    pub(crate) has_migration: bool,
     /// Its program runs on the primary only.
     pub(crate) is_primary_only: bool,
     /// Its program runs on each node, behind the proxy.
@@ -37,6 +39,8 @@ pub(crate) struct Setup {
 #[derive(Clone, Copy)]
 pub(crate) struct Launch {
     pub(crate) skips_migration: bool,
+    /// They halt after a migration that has changed nothing, because the current release can go on.
+    pub(crate) may_hand_back: bool,
     /// The cluster has no current release.
     pub(crate) is_first: bool,
 }
@@ -82,16 +86,12 @@ pub(crate) trait Cluster {
 pub(crate) trait Programs {
     /// Runs them without their migration. A trial ends, and its programs go on.
     fn run_plainly(&self);
-    /// Starts them on trial. Unless they are alone, their first write waits.
+    /// Starts them on trial. Unless they are alone, their first write ends them.
     fn start_trial(&self, launch: Launch, is_alone: bool);
-    /// Returns how far a trial is, and whether all entries before the last one have succeeded.
-    fn progress(&self) -> Option<(Progress, bool)>;
+    /// Returns how far a trial is.
+    fn progress(&self) -> Option<Progress>;
     /// Ends when a trial has news. Its failure may give no event.
     async fn news(&self);
-    /// Lets a trial write, unless it may have read older data. Returns whether it did.
-    async fn open_trial(&self) -> anyhow::Result<bool>;
-    /// Returns whether a further start of a trial needs no migration, because it had nothing to do.
-    fn is_past_migration(&self) -> bool;
     /// Says whether the data has a newer schema than theirs.
     fn set_outdated(&self, is_outdated: bool);
     /// Ends them. `may_finish` lets those without a trial finish their requests.

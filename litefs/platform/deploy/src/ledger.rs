@@ -25,7 +25,7 @@ pub(crate) use admission::Guard;
 
 /// A claim ends after so long without a renewal.
 pub(crate) const CLAIM: Duration = Duration::from_secs(5);
-/// A release, and the settled revision. So a claim also ends with its try. It would otherwise last
+/// A release, and the number of the last deploy. So a claim also ends with its try. It would otherwise last
 /// until its node's next try, and a node that has had none might never get one.
 type Claimed = (String, u64);
 
@@ -271,7 +271,8 @@ impl Ledger {
 
     /// Lets a node go first with a release, unless another one does. `now` is by a monotonic clock.
     pub(crate) fn grant_claim(&self, release: &str, node: u64, now: Duration) -> bool {
-        let claimed = (release.to_owned(), self.releases().settled_revision());
+        let last_no = self.releases().records.last().map_or(0, |last| last.no);
+        let claimed = (release.to_owned(), last_no);
         let mut claim = self.claim.lock();
         let is_taken = (claim.as_ref())
             .is_some_and(|(of, by, at)| *of == claimed && *by != node && now < *at + CLAIM);
@@ -282,7 +283,7 @@ impl Ledger {
     }
 
     /// Stores the releases, if they have changed. Blocks.
-    pub(crate) fn save(&self) {
+    pub(crate) fn save(&self) -> anyhow::Result<()> {
         let mut saved = self.saved.lock();
         let known = self.known.read();
         let (releases, is_exposed) = (known.releases.clone(), known.exposure.is_exposed());
@@ -290,16 +291,18 @@ impl Ledger {
         let now = (releases.revision, is_exposed);
         if *saved != now {
             let releases = (*releases).clone();
-            match self.owner.save(&Saved {
+            let stored = self.owner.save(&Saved {
                 releases,
                 is_exposed,
-            }) {
+            });
+            match stored {
                 Ok(()) => *saved = now,
-                Err(error) => {
-                    tracing::error!(error = format!("{error:#}"), "cannot store the releases")
-                }
+                // A stored exposure that has ended does no harm.
+                Err(_) if *saved == (now.0, true) => {}
+                Err(error) => return Err(error.context("cannot store the releases")),
             }
         }
+        Ok(())
     }
 
     /// Lets replicas keep this node's responses. Call it before the node serves.
@@ -358,6 +361,7 @@ mod tests {
     use super::*;
     use crate::history::Record;
 
+    /// A primary with a full disk.
     struct Primary;
 
     impl Owner for Primary {
@@ -374,9 +378,27 @@ mod tests {
             0
         }
         fn save(&self, _: &Saved) -> anyhow::Result<()> {
-            Ok(())
+            anyhow::bail!("no space left")
         }
         fn wake_streams(&self, _: bool) {}
+    }
+
+    #[test]
+    fn a_notice_that_cannot_be_read_or_stored_is_refused_each_time() {
+        let ledger = Ledger::open(Box::new(Primary), Saved::default(), None, false);
+        let notice = |revision| {
+            format!(r#"{{"releases":{{"revision":{revision}}},"isWithheld":false,"atMs":1}}"#)
+        };
+        assert_eq!(ledger.hear(&notice(0)), Ok(()));
+        assert!(ledger.hear("{}").unwrap_err().contains("upgrade this node"));
+        for _ in 0..2 {
+            assert!(
+                ledger
+                    .hear(&notice(1))
+                    .unwrap_err()
+                    .contains("no space left")
+            );
+        }
     }
 
     #[test]

@@ -13,8 +13,8 @@
 //! | [`release`], `settings` | the id of a release, and the digest of its settings |
 //!
 //! Invariants:
-//! - INV-DEPLOY-1: a migration writes only on the primary, in the epoch of its open deploy. No
-//!   request, worker or loan runs there meanwhile.
+//! - INV-DEPLOY-1: a migration runs only on the primary, in the epoch of its open deploy. No
+//!   request, worker or loan runs there meanwhile. litefs never ends it in order to start it again.
 //! - INV-DEPLOY-2: a program gets no request once its node may have a later release's migration.
 //! - INV-DEPLOY-3: a release becomes current only after a majority has its migration, and its
 //!   program has answered. The first release of an empty cluster need not answer.

@@ -37,13 +37,9 @@ pub struct Request {
 pub enum DeployStep {
     /// To go first among the nodes of this release, for some seconds.
     Claim(String),
-    /// That new writes wait for a moment, because its migration begins to read.
-    Pause,
-    /// That they go on.
-    Resume,
     /// The primary's role. Says whether a migration follows.
     Role(bool),
-    /// To note a failure.
+    /// To note a failure. Only a node of 0.6.0 asks that.
     Note(Record),
     /// To note that the data is as it was before the deploy with this number.
     Restored(u64),
@@ -55,6 +51,4 @@ pub enum DeployStep {
 pub struct Reply {
     /// The revision of its releases.
     pub revision: u64,
-    /// After a pause: a digest of its positions.
-    pub digest: u32,
 }

@@ -124,7 +124,9 @@ pub fn open_ledger(config: &Resolved, ports: &Arc<Ports>) -> Arc<Ledger> {
         while changes.changed().await.is_ok() {
             let kept = kept.clone();
             // A panic is in the log.
-            let _ = tokio::task::spawn_blocking(move || kept.save()).await;
+            if let Ok(Err(error)) = tokio::task::spawn_blocking(move || kept.save()).await {
+                tracing::error!("{error:#}");
+            }
         }
     });
     ledger
@@ -146,6 +148,7 @@ pub async fn run(config: &Resolved, site: &Arc<Site>, supervisor: &Arc<Superviso
         digest: may_order.then(|| crate::settings::sum(config)),
         is_candidate: site.is_candidate,
         is_watchful: config.write_forwarding.is_on() && !is_primary_only,
+        has_migration: config.exec.iter().any(|entry| entry.migrate),
         is_primary_only,
         boots: boots(config),
         sees_locks: site.traced.is_none(),

@@ -6,6 +6,7 @@
 //! | with the current release, and other settings or replaced data | an order |
 //! | after its order has failed | the same order again |
 //! | from a sleep in which its release was deployed, or before which it failed | no new order |
+//! | from a sleep with other settings, while the primary runs its release | no order |
 //! | while no node has the current release | an order that holds until such a node returns |
 //!
 //! An order ends when its release has served, or when a later order has. If a later order fails and
@@ -56,6 +57,21 @@ pub(crate) struct Arrival {
     pub(crate) against: Option<u64>,
     /// The current release that the node has left for this one, with the digest of that time.
     pub(crate) left: Option<(String, u32)>,
+}
+
+/// The state of a node's order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Order {
+    /// It has none, or that has been carried out, or a later one has.
+    None,
+    /// It has yet to be carried out.
+    Open,
+    /// A later order has failed and left its changes. This one waits for the node's next start.
+    Resting,
+    /// Its last try has failed.
+    Failed,
+    /// It has none, but no node has had the current release since this one started.
+    Stopgap,
 }
 
 /// A node's plan for its release.
@@ -150,11 +166,22 @@ impl Arrival {
         release: &str,
         digest: Option<u32>,
         all: &Releases,
-        slept_ms: i64,
+        (slept_ms, site): (i64, Option<Fitness>),
     ) -> Option<Arrival> {
         if self.release == release && self.digest == digest {
-            let rests = self.since.ms > all.last_order_ms() && self.is_overtaken(all);
+            let rests = self.given(all) == Order::Resting;
             return (self.has_failed || rests).then(|| self.clone());
+        }
+        // Fly.io gives a staged secret to each machine that starts. The operator's deploy is an
+        // order on the other nodes.
+        let is_served = all.release_state(release) == ReleaseState::Current
+            && site >= Some(Fitness::Booting)
+            && !mutated!(WakeOrders);
+        if self.release == release && is_served && self.given(all) == Order::None {
+            return Some(Arrival {
+                digest,
+                ..self.clone()
+            });
         }
         let (last, revision) = (all.last_of(release)?, all.settled_revision());
         // Its rollout may have been under way when this node fell asleep.
@@ -202,16 +229,26 @@ impl Arrival {
         self
     }
 
-    /// Returns whether the last order that the cluster knows of is for this node's release, and has
-    /// yet to be carried out.
-    pub(crate) fn is_ordered(&self, all: &Releases) -> bool {
+    /// Returns the state of the order that this node was given, whatever its tries have shown.
+    fn given(&self, all: &Releases) -> Order {
         let fulfils = |record: &Record| {
             record.has_served() && (self.change == 0 || self.change == record.change)
         };
-        let is_open = self.since.ms > all.last_order_ms() && !self.deploys(all).any(fulfils);
+        let is_last = self.since.ms > all.last_order_ms() && !self.deploys(all).any(fulfils);
         let goes_back =
             (all.failures()).any(|old| Some(old.no) == self.against && old.has_changed_data());
-        is_open && !self.is_overtaken(all) || goes_back || all.displaced() == Some(&self.release)
+        match is_last {
+            _ if goes_back || all.displaced() == Some(&self.release) => Order::Open,
+            true if self.is_overtaken(all) => Order::Resting,
+            true => Order::Open,
+            false => Order::None,
+        }
+    }
+
+    /// Returns whether the last order that the cluster knows of is for this node's release, and has
+    /// yet to be carried out.
+    pub(crate) fn is_ordered(&self, all: &Releases) -> bool {
+        self.given(all) == Order::Open
     }
 
     /// Returns whether a later order has left its changes since this node's last try began. A tool
@@ -246,22 +283,30 @@ impl Arrival {
         }
     }
 
-    /// Says what the node does.
-    pub(crate) fn plan(&self, all: &Releases, vacancy: &Vacancy) -> Plan {
+    /// Returns the state of its order.
+    pub(crate) fn order(&self, all: &Releases, vacancy: &Vacancy) -> Order {
         let is_interrupted = |record: &&Record| record.outcome == Outcome::Interrupted;
         let has_failed = self.deploys(all).next().is_some_and(|last| {
-            last.no > self.try_revision && !last.why.is_empty() && !is_interrupted(&last)
+            last.no > self.try_revision && !last.has_served() && !is_interrupted(&last)
         }) || self.deploys(all).take_while(is_interrupted).count()
             >= MAX_INTERRUPTIONS;
-        let deploy = match has_failed {
-            true => Plan::Refuse,
-            false => Plan::Deploy,
+        let order = match (self.given(all), all.release_state(&self.release)) {
+            (Order::Open, _) => Order::Open,
+            (_, ReleaseState::Former | ReleaseState::Outdated) if vacancy.is_order() => {
+                Order::Stopgap
+            }
+            (order, _) => return order,
         };
-        match all.release_state(&self.release) {
-            _ if self.is_ordered(all) => deploy,
-            ReleaseState::Current => Plan::Join,
-            ReleaseState::Former | ReleaseState::Outdated if vacancy.is_order() => deploy,
-            _ => Plan::Forward,
+        if has_failed { Order::Failed } else { order }
+    }
+
+    /// Says what the node does.
+    pub(crate) fn plan(&self, all: &Releases, vacancy: &Vacancy) -> Plan {
+        match self.order(all, vacancy) {
+            Order::Open | Order::Stopgap => Plan::Deploy,
+            Order::Failed => Plan::Refuse,
+            _ if all.release_state(&self.release) == ReleaseState::Current => Plan::Join,
+            Order::None | Order::Resting => Plan::Forward,
         }
     }
 }

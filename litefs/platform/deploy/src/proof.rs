@@ -62,11 +62,16 @@ impl Proof {
         self.is_closed
     }
 
-    /// Notes that the server is about to start. A tool that only takes and frees a lock in a table
-    /// leaves the same pages.
+    /// Returns whether the databases have the pages from before the deploy. A tool that only takes
+    /// and frees a lock in a table leaves those.
+    pub(crate) fn is_unchanged(&self, now: &States) -> bool {
+        let is_same = |(now, then): (&State, &State)| now.checksum == then.checksum;
+        now.keys().eq(self.before.keys()) && now.values().zip(self.before.values()).all(is_same)
+    }
+
+    /// Notes that the server is about to start.
     pub(crate) fn before_server(&mut self, now: States, has_changed_files: bool) {
-        let pages = |all: &States| Vec::from_iter(all.values().map(|state| state.checksum));
-        self.is_setup_idle = !has_changed_files && pages(&now) == pages(&self.before);
+        self.is_setup_idle = !has_changed_files && self.is_unchanged(&now);
         self.at_server = now.clone();
         self.extend(now);
     }

@@ -1,10 +1,13 @@
 //! The next step of a node in a deploy. [`next`] is pure, and a node asks it after each step.
 //!
 //! ```text
-//! claim ─▶ start guarded ─┬─ answers ─▶ role ───────────────────────────▶ current
-//!                         ├─ fails ─────────────────────────────────────▶ failed
-//!                         └─ wants to write ─▶ role ─▶ open ─┬─ answers ─▶ share ─▶ current
-//!                                                            └─ fails ─▶ undo ─▶ failed
+//! claim ─▶ role ─▶ open ─▶ migrate ─┬─ has changed data ─▶ boot ─┬─ answers ─▶ share ─▶ current
+//!   │                               │                       ▲    └─ fails ──▶ undo ──▶ failed
+//!   │ no migration                  └─ has not ─▶ hand back │
+//!   ▼                                              │        │ role, open
+//! boot guarded ◀───────────────────────────────────┘        │
+//!   ├─ writes or fails ─────────────────────────────────────┘
+//!   └─ answers ─▶ role ─▶ current
 //! ```
 
 use litefs_mutation::mutated;
@@ -17,7 +20,7 @@ const INTERRUPTED: &str = "its node stopped or lost the primary's role";
 /// The rights with which a node's programs run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Mode {
-    /// They may read. Their first write waits, and the current release goes on meanwhile.
+    /// They may only read, and the current release goes on meanwhile. No migration runs so.
     Guarded,
     /// They have the data to themselves, in this open deploy.
     Alone(u64),
@@ -31,11 +34,11 @@ pub(crate) enum Progress {
     /// The migration runs, or the server boots.
     #[default]
     Starting,
-    /// A guarded program has tried to write.
-    WantsToWrite,
+    /// The migration has ended without a change, and no further entry has started.
+    Unchanged,
     /// The server has answered below 500.
     Answers,
-    /// They have failed, for this reason.
+    /// They have failed, for this reason. That is no verdict on guarded ones.
     Failed(String),
 }
 
@@ -44,14 +47,19 @@ pub(crate) enum Progress {
 pub(crate) struct Run {
     /// Their rights.
     pub(crate) mode: Mode,
-    /// The node's [`Arrival::try_revision`] at their start.
-    pub(crate) try_revision: u64,
-    /// They were started with the migration.
-    pub(crate) migrates: bool,
     /// How far they are.
     pub(crate) progress: Progress,
-    /// All entries before the last one have succeeded.
-    pub(crate) is_set_up: bool,
+}
+
+/// What a release has got past, since the last deploy ended or the data was replaced.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Passed {
+    #[default]
+    Nothing,
+    /// Its migration has run on some node, and has changed nothing.
+    Migration,
+    /// Its guarded start has ended without an answer, so it needs the data to itself.
+    Guard,
 }
 
 /// The last result of a step that holds only while the node stays the primary without a break.
@@ -87,6 +95,8 @@ pub(crate) struct Facts<'a> {
     pub(crate) now_ms: i64,
     /// Its programs, if they are started.
     pub(crate) run: Option<&'a Run>,
+    /// See [`Passed`].
+    pub(crate) passed: Passed,
     /// It is reset when the node's turn as the primary ends, and when a deploy ends.
     pub(crate) done: &'a Done,
     /// The savepoint of the open deploy is on its volume.
@@ -110,6 +120,8 @@ pub(crate) struct Flags {
     pub(crate) first: bool,
     /// It notices each attempt of a program to write, and its program can run on a replica.
     pub(crate) watchful: bool,
+    /// An entry of `exec` has `migrate`.
+    pub(crate) migrator: bool,
     /// It is the primary, and has found no node of the current release.
     pub(crate) stand_in: bool,
     /// Its program runs on the primary only.
@@ -125,12 +137,12 @@ pub(crate) enum Step {
     Wait,
     /// Ask the primary to go first.
     Claim,
-    /// Start the programs. [`Facts::migrates`] says whether a trial has the migration.
+    /// Start the programs. Those that run go on with the rights of `Mode::Plain`.
     Start(Mode),
-    /// Give running programs other rights. If guarded ones may have read older data, they restart.
-    Allow(Mode),
     /// End all programs, and wait for that.
     Stop,
+    /// The same, and give the role to a node of the current release.
+    HandBack,
     /// Ask the primary for its role.
     TakeRole,
     /// End all loans, set the savepoint, and keep further commits from the replicas.
@@ -144,8 +156,6 @@ pub(crate) enum Step {
     Undo,
     /// Put this revision into Raft.
     Propose(Releases),
-    /// Have the primary note a failure that has changed nothing.
-    Report(Record),
 }
 
 /// Returns the next step.
@@ -167,20 +177,20 @@ pub(crate) fn next(facts: &Facts<'_>) -> Step {
             Step::Stop
         }
         (Plan::Join | Plan::Forward, Some(run)) if run.mode == Mode::Plain => Step::Wait,
-        (Plan::Join, Some(run)) if run.progress == Progress::Answers => Step::Allow(Mode::Plain),
-        // A failed server stays, so that its operator can ask it.
-        (Plan::Refuse, Some(run)) if run.mode == Mode::Guarded && !is.primary => Step::Wait,
-        // A newer release has served since their start, so their migration must not go on.
-        (Plan::Deploy, Some(run)) if run.migrates && !facts.migrates() => Step::Stop,
-        (Plan::Deploy, Some(run))
-            if run.mode == Mode::Guarded && run.try_revision == facts.arrival.try_revision =>
-        {
-            facts.while_guarded(run)
+        (Plan::Join, Some(run)) if run.progress == Progress::Answers => Step::Start(Mode::Plain),
+        (Plan::Deploy, Some(run)) if run.progress == Progress::Unchanged => Step::HandBack,
+        (Plan::Deploy, Some(run)) if run.mode == Mode::Guarded && is.able && facts.may_guard() => {
+            match (&run.progress, is.primary) {
+                (Progress::Answers, true) => facts.end(facts.record(Outcome::Served)),
+                (Progress::Answers, false) => Step::TakeRole,
+                (_, false) => Step::Wait,
+                (_, true) => Step::Stop,
+            }
         }
         (_, Some(_)) => Step::Stop,
         (Plan::Deploy, None) if !is.able => Step::Wait,
         (Plan::Deploy, None) if !is.first => Step::Claim,
-        (Plan::Deploy, None) if is.watchful && !is.primary => Step::Start(Mode::Guarded),
+        (Plan::Deploy, None) if facts.may_guard() && !is.primary => Step::Start(Mode::Guarded),
         (Plan::Deploy, None) => facts.open(),
     }
 }
@@ -198,16 +208,15 @@ impl Facts<'_> {
         }
     }
 
-    fn while_guarded(&self, run: &Run) -> Step {
-        match &run.progress {
-            // The node stops. A write that waits for the role would delay that.
-            _ if !self.is.able => Step::Stop,
-            Progress::Answers if !self.is.primary => Step::TakeRole,
-            Progress::Answers => self.end(self.record(Outcome::Served, "")),
-            Progress::Failed(why) => Step::Report(self.record(Outcome::Failed, why)),
-            Progress::Starting if !self.is.primary => Step::Wait,
-            Progress::Starting | Progress::WantsToWrite => self.open(),
-        }
+    /// Returns whether the next start of the programs has the migration (INV-DEPLOY-1).
+    pub(crate) fn starts_migration(&self) -> bool {
+        self.is.migrator && self.passed == Passed::Nothing && self.migrates()
+    }
+
+    fn may_guard(&self) -> bool {
+        self.is.watchful
+            && self.passed < Passed::Guard
+            && (!self.starts_migration() || mutated!(MigrationGuarded))
     }
 
     /// Works towards an open deploy.
@@ -220,8 +229,7 @@ impl Facts<'_> {
                     no,
                     began_ms,
                     ended_ms: 0,
-                    is_set_up: false,
-                    ..self.record(Outcome::Unfinished, "")
+                    ..self.record(Outcome::Unfinished)
                 };
                 Step::Propose(self.releases.with_open(Open { record, baseline }))
             }
@@ -279,11 +287,11 @@ impl Facts<'_> {
         };
         let mut record = open.record.clone();
         match (&run.progress, self.done) {
-            _ if run.mode != mode => Step::Allow(mode),
-            (Progress::Starting | Progress::WantsToWrite, _) => Step::Wait,
+            _ if run.mode != mode => Step::Stop,
+            (Progress::Starting, _) => Step::Wait,
+            (Progress::Unchanged, _) => Step::Propose(self.releases.with_closed()),
             (Progress::Answers, Done::Shared(has_migrated)) => {
                 (record.outcome, record.has_migrated) = (Outcome::Served, *has_migrated);
-                record.is_set_up = true;
                 self.end(record)
             }
             (Progress::Answers, _) => Step::Share,
@@ -294,7 +302,7 @@ impl Facts<'_> {
         }
     }
 
-    fn record(&self, outcome: Outcome, why: &str) -> Record {
+    fn record(&self, outcome: Outcome) -> Record {
         Record {
             release: self.arrival.release.clone(),
             node: self.node.to_owned(),
@@ -305,8 +313,6 @@ impl Facts<'_> {
             is_rollback: !self.migrates(),
             is_stopgap: !self.arrival.is_ordered(self.releases),
             change: self.arrival.change,
-            is_set_up: self.run.is_some_and(|it| it.is_set_up),
-            why: why.to_owned(),
             ..Record::default()
         }
     }

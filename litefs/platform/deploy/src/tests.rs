@@ -15,7 +15,7 @@ fn history(words: &str) -> Releases {
         let (no, (release, marks)) = (all.revision + 1, word.split_at(1));
         let ms = 10 * i64::try_from(no).unwrap();
         let (outcome, why) = match marks.chars().last() {
-            _ if word == "<" => return all.with_restored(all.last_deploy().unwrap().no, ms),
+            _ if word == "<" => return all.with_restored(all.last_deploy(None).unwrap().no, ms),
             _ if word == "=" => return all.with_replaced(),
             Some('F') => (Outcome::Failed, "why"),
             Some('I') => (Outcome::Interrupted, "why"),
@@ -92,20 +92,25 @@ fn a_wake_orders_only_a_release_that_was_not_deployed_during_the_sleep() {
         let (saved, mut all) = arrival(words);
         (all.records.iter_mut()).for_each(|record| record.began_ms = record.ended_ms);
         let slept_ms = all.last_of("a").unwrap().ended_ms + 1;
-        let woken = saved.after_sleep(release, Some(0), &all, slept_ms);
+        let woken = saved.after_sleep(release, Some(0), &all, (slept_ms, None));
         let woken = woken.unwrap_or(Arrival::after(Some(saved), release, Some(0), &all, 99));
         assert_eq!(woken.plan(&all, &Vacancy::default()), wanted, "{words}");
     }
     let (saved, mut all) = arrival("+a a bm c");
     (all.records.iter_mut()).for_each(|record| record.began_ms = record.ended_ms);
-    let woken = saved.after_sleep("b", Some(0), &all, all.last_of("b").unwrap().ended_ms);
+    let woken = saved.after_sleep(
+        "b",
+        Some(0),
+        &all,
+        (all.last_of("b").unwrap().ended_ms, None),
+    );
     assert_eq!(
         woken.unwrap().plan(&all, &Vacancy::default()),
         Plan::Forward
     );
     let (mut failed, all) = arrival("a +b bmF");
     failed.follow(&all, &mut Vacancy::default());
-    let woken = failed.after_sleep("b", Some(0), &all, 99).unwrap();
+    let woken = failed.after_sleep("b", Some(0), &all, (99, None)).unwrap();
     assert_eq!(woken.plan(&all, &Vacancy::default()), Plan::Refuse);
 }
 
@@ -147,9 +152,13 @@ fn a_restore_takes_back_the_last_deploy_that_may_have_written() {
         ("a bmU bF bmU bm", Some(2)),
         ("a bmU cm", Some(3)),
         ("a bm <", Some(2)),
+        ("a bm bc bmc", Some(2)),
+        ("a bm b", Some(2)),
+        ("a bm bm", Some(3)),
+        ("a bm bmcU", Some(3)),
     ] {
         assert_eq!(
-            history(words).last_deploy().map(|it| it.no),
+            history(words).last_deploy(None).map(|it| it.no),
             wanted,
             "{words}"
         );
@@ -311,7 +320,7 @@ fn a_failed_release_is_not_tried_again_over_the_changes_of_a_later_one() {
         let mut down = vacancy(&[(Fitness::Barred, 0)]);
         failed.follow(&all, &mut down);
         assert_eq!(failed.plan(&all, &down), wanted, "{later}");
-        let woken = failed.after_sleep("b", Some(0), &all, 99);
+        let woken = failed.after_sleep("b", Some(0), &all, (99, None));
         let woken = woken.unwrap_or(Arrival::after(Some(failed), "b", Some(0), &all, 99));
         assert_eq!(woken.plan(&all, &down), wanted, "{later}, after a sleep");
     }
@@ -340,7 +349,7 @@ fn a_displaced_release_that_a_third_one_has_outdated_returns_by_a_command() {
 #[test]
 fn a_wake_revives_no_order_that_a_later_one_has_overtaken() {
     let (saved, all) = arrival("a +b cmU");
-    let woken = saved.after_sleep("b", Some(0), &all, 99);
+    let woken = saved.after_sleep("b", Some(0), &all, (99, None));
     let woken = woken.unwrap_or(Arrival::after(Some(saved), "b", Some(0), &all, 99));
     assert_eq!(woken.plan(&all, &Vacancy::default()), Plan::Forward);
 }
@@ -404,6 +413,42 @@ fn only_the_newest_release_migrates() {
         let all = history(words);
         assert_eq!(["a", "b"].map(|id| all.is_older(id)), wanted, "{words}");
     }
+}
+
+#[test]
+fn a_release_stays_older_however_many_deploys_follow() {
+    for between in [" b", " bc", " cF", " b ar", " bm cmU"] {
+        let all = history(&format!("am z{} d", between.repeat(100)));
+        assert_eq!(
+            ["a", "z", "d", "e"].map(|id| all.is_older(id)),
+            [true, true, false, false]
+        );
+    }
+    let all = history(&format!("am{}", " ac".repeat(100)));
+    assert!(!all.is_older("a"));
+    assert_eq!(all.earlier, [0x8c2f_8445_b4cb_fc3c], "the digest is stored");
+}
+
+#[test]
+fn a_wake_with_other_settings_orders_them_only_if_no_primary_has_the_release() {
+    let (saved, all) = arrival("+a a");
+    assert_eq!(saved.after_sleep("a", Some(1), &all, (99, None)), None);
+    let woken = saved.after_sleep("a", Some(1), &all, (99, Some(Fitness::Serving)));
+    assert_eq!(
+        woken.as_ref().unwrap().plan(&all, &Vacancy::default()),
+        Plan::Join
+    );
+    let restarted = Arrival::after(woken, "a", Some(1), &all, 100);
+    assert_eq!(restarted.plan(&all, &Vacancy::default()), Plan::Join);
+}
+
+#[test]
+fn the_releases_of_version_0_6_keep_their_order() {
+    let stored = r#"{"revision":3,"open":null,"isReplaced":false,"records":[
+        {"no":1,"release":"a","outcome":"served","hasMigrated":true,"isSetUp":true,"why":""},
+        {"no":3,"release":"b","outcome":"served","hasMigrated":true,"isSetUp":true,"why":""}]}"#;
+    let all: Releases = serde_json::from_str(stored).unwrap();
+    assert_eq!(["a", "b"].map(|id| all.is_older(id)), [true, false]);
 }
 
 #[test]

@@ -121,7 +121,25 @@ pub(crate) fn problems(status: &Status) -> Vec<Found<'_>> {
     found.extend(releases::problems(status));
     found.extend(silent_voters(status));
     found.extend(missing(status));
-    found.extend(status.nodes.iter().filter_map(diverged));
+    found.extend(of_nodes(status));
+    found.extend(backup(status));
+    found.extend(other_clusters(status));
+    found.extend(voter_selection(status));
+    found.extend(short_lease(status));
+    found.extend((!status.unheld.is_empty()).then(|| unheld(&status.unheld)));
+    found.extend(notes(status));
+    found
+}
+
+/// Returns the text of the first problem that a node reports of itself, and that is no note.
+pub fn first_of_nodes(status: &Status) -> Option<String> {
+    let mut found = of_nodes(status).into_iter();
+    Some(found.find(|one| one.state != State::Healthy)?.text())
+}
+
+/// Returns the problems that the nodes report of themselves.
+fn of_nodes(status: &Status) -> Vec<Found<'_>> {
+    let mut found = Vec::from_iter(status.nodes.iter().filter_map(diverged));
     for row in &status.nodes {
         found.extend(illness(status, row));
         found.extend(failing_workers(row));
@@ -136,12 +154,6 @@ pub(crate) fn problems(status: &Status) -> Vec<Found<'_>> {
         found.extend(crate::files::problems(status, row));
     }
     found.extend(crate::program::outside(status).map(crate::program::problem));
-    found.extend(backup(status));
-    found.extend(other_clusters(status));
-    found.extend(voter_selection(status));
-    found.extend(short_lease(status));
-    found.extend((!status.unheld.is_empty()).then(|| unheld(&status.unheld)));
-    found.extend(notes(status));
     found
 }
 

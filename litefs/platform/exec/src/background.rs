@@ -119,22 +119,19 @@ impl Supervisor {
         Rest(self.shared.clone())
     }
 
-    /// Like [`Self::rest_workers`], but kills none. Returns nothing if one still runs after
-    /// `patience`. The others then start again, and so does that one once it has ended.
-    #[must_use]
-    pub fn spare_workers(&self, patience: Duration) -> Option<Rest> {
+    /// Asks those entries to end, and kills none. Does not block.
+    pub fn spare_workers(&self) -> Rest {
         let mut current = self.shared.current.lock();
         current.rest_count += 1;
         current.ask_workers_to_end(OF_PRIMARY);
-        let is_left = |now: &mut Current| {
-            let mut workers = now.workers.values();
-            workers.any(|worker| worker.is_ending && worker.if_primary)
-        };
-        (self.shared.news).wait_while_for(&mut current, is_left, patience);
-        let are_gone = !is_left(&mut current);
-        drop(current);
-        let rest = Rest(self.shared.clone());
-        are_gone.then_some(rest)
+        Rest(self.shared.clone())
+    }
+
+    /// Returns whether one of them was asked to end, and still runs.
+    #[must_use]
+    pub fn has_ending_workers(&self) -> bool {
+        let current = self.shared.current.lock();
+        (current.workers.values()).any(|worker| worker.is_ending && worker.if_primary)
     }
 }
 

@@ -7,6 +7,8 @@
 
 use std::time::Duration;
 
+use litefs_mutation::mutated;
+
 /// A handoff takes less, and wakes nobody.
 const HANDOFF: Duration = Duration::from_secs(1);
 /// After this time, the voters that a node knows may have lost their votes.
@@ -100,10 +102,11 @@ pub fn delay(it: &Situation) -> Duration {
 pub fn step(it: &Situation) -> Step {
     match it.place {
         Place::Guest { .. } if delay(it).is_zero() => Step::Sleep,
-        _ if !it.can_wake => Step::Stay,
+        Place::Voter if mutated!(VoterEndsAlone) && delay(it).is_zero() => Step::Sleep,
+        _ if !it.can_wake || mutated!(NothingDone) => Step::Stay,
         Place::Alone { is_starting } => match it.steady_for {
             lasted if lasted.min(it.idle_for) >= PERSISTENCE => Step::Stay,
-            lasted if lasted >= VOTERS_ONLY => Step::WakeAll,
+            lasted if lasted >= VOTERS_ONLY && !mutated!(OnlyVotersWoken) => Step::WakeAll,
             lasted if lasted >= HANDOFF || is_starting => Step::WakeVoters,
             _ => Step::Stay,
         },

@@ -6,6 +6,7 @@
 //! | module | job |
 //! |---|---|
 //! | [`decide`] | what a node does now |
+//! | [`ending`] | its way from that decision to its end |
 //! | `visits` | for how long it has had no client |
 //! | `note` | what it keeps on its volume |
 //! | `waker` | the request that starts a machine |
@@ -14,6 +15,7 @@
 //! `node::sleep` gathers the facts, and acts. See docs/operate/sleep.md.
 
 pub mod decide;
+pub mod ending;
 mod note;
 pub mod peers;
 #[cfg(test)]
@@ -22,5 +24,7 @@ mod visits;
 mod waker;
 
 pub use note::Note;
+#[cfg(test)]
+use sim::Mutant;
 pub use visits::Visits;
 pub use waker::Waker;

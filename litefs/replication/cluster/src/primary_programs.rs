@@ -19,7 +19,7 @@ use tokio::sync::{Mutex, MutexGuard, Notify, watch};
 use super::ports::Ports;
 use litefs_base::output::InFlight;
 use litefs_base::timeouts::{HANDOFF_GRACE, LONG_HOLD, RUNNING_REQUESTS};
-use litefs_base::wait::{Signal, Wait};
+use litefs_base::wait::{RECHECK, Wait};
 use litefs_config::Resolved;
 
 /// How long the program gets to exit after this node stops being the primary. The next primary may
@@ -43,8 +43,10 @@ pub trait Processes: Send + Sync {
     fn end(&self, grace: Duration);
     /// Ends only the workers, in the same way.
     fn pause_workers(&self, grace: Duration) -> PausedWorkers;
-    /// Asks the workers to end, and kills none. Returns nothing if one still runs after `patience`.
-    fn spare_workers(&self, patience: Duration) -> Option<PausedWorkers>;
+    /// Asks the workers to end, and kills none. Does not block.
+    fn spare_workers(&self) -> PausedWorkers;
+    /// Returns whether a worker that was asked to end still runs.
+    fn has_ending_workers(&self) -> bool;
 }
 
 /// How long a handoff waits for the work of the programs.
@@ -87,15 +89,11 @@ pub struct PrimaryPrograms {
     grace: Duration,
     /// With the section `deploy`: a writing request fails if the role moves beneath it.
     writes_need_role: bool,
-    /// Until when a deploy has the proxy hold new requests. A leaf lock.
-    paused_until: parking_lot::Mutex<Option<Instant>>,
-    /// Is notified when a deploy ends its pause early.
-    pub resumed: Signal,
     /// A leaf lock.
     writes: parking_lot::Mutex<Writes>,
     /// Each local page of the primary has a receiver of the channel that was here at its start.
     pages: parking_lot::Mutex<watch::Sender<()>>,
-    /// Announces the end of a pause, and that the program is about to end.
+    /// Announces that the program is about to end.
     pub news: watch::Sender<()>,
 }
 
@@ -126,8 +124,6 @@ impl PrimaryPrograms {
             handoff_ended: Notify::new(),
             grace: HANDOFF_GRACE.max(stop_timeout),
             writes_need_role: deploy.is_some() && !config.write_forwarding.is_on(),
-            paused_until: <_>::default(),
-            resumed: Signal::default(),
             writes: <_>::default(),
             pages: <_>::default(),
             news: <_>::default(),
@@ -261,13 +257,14 @@ impl PrimaryPrograms {
         rest
     }
 
-    /// Lets the workers finish their jobs, and kills none. They start again when the result is
-    /// dropped. Returns nothing if a job takes too long.
+    /// Lets the workers finish their jobs, and kills none. They start again when this call or its
+    /// result is dropped. Returns nothing if a job takes too long.
     pub async fn spare_jobs(&self) -> Option<PausedWorkers> {
-        let (processes, patience) = (self.processes.get()?.clone(), LONG_JOB.max(self.grace));
-        // A panic is in the log.
-        let sparing = tokio::task::spawn_blocking(move || processes.spare_workers(patience));
-        sparing.await.ok()?
+        let processes = self.processes.get()?;
+        let paused = processes.spare_workers();
+        let wait = Wait::poll(RECHECK).within(LONG_JOB.max(self.grace));
+        wait.until(|| !processes.has_ending_workers()).await.ok()?;
+        Some(paused)
     }
 
     async fn finish_jobs(&self, grace: Duration) -> Option<PausedWorkers> {
@@ -299,31 +296,6 @@ impl PrimaryPrograms {
         let _ = tokio::time::timeout(LONG_HOLD, self.outlast_writes()).await;
     }
 
-    /// Has the proxy hold new requests for the primary for so long, from now on.
-    pub fn pause(&self, time: Duration) {
-        *self.paused_until.lock() = Some(Instant::now() + time);
-        if time.is_zero() {
-            self.resumed.notify();
-            self.news.send_replace(());
-        }
-    }
-
-    pub fn is_paused(&self) -> bool {
-        self.paused_until
-            .lock()
-            .is_some_and(|at| Instant::now() < at)
-    }
-
-    /// Returns once no deploy holds requests. Each pause has its own deadline.
-    pub async fn until_resumed(&self) {
-        let _ = Wait::on([&self.resumed]).until(|| !self.is_paused()).await;
-    }
-
-    /// Returns once no writing request runs.
-    pub async fn until_idle(&self) {
-        self.holds_requests.closed().await;
-    }
-
     /// Finishes the running requests. A stopping node then asks its programs to end.
     pub async fn before_stop(self: &Arc<Self>) {
         self.finish_requests(Pace::Brisk).await;
@@ -344,7 +316,7 @@ impl PrimaryPrograms {
     }
 
     pub fn holds_requests(&self) -> bool {
-        *self.holds_requests.borrow() || self.is_paused() || self.is_closed.load(Ordering::SeqCst)
+        *self.holds_requests.borrow() || self.is_closed.load(Ordering::SeqCst)
     }
 
     /// `is_write` includes reads that may write, and `has_write_method` does not.

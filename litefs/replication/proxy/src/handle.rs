@@ -72,7 +72,7 @@ use super::streams::Streams;
 use super::token::Token;
 use super::{cors, grpc, requests, sessions, spans, upgrade};
 use litefs_base::DbName;
-use litefs_base::timeouts::TARGET_PATIENCE;
+use litefs_base::timeouts::{DEPLOY_HOLD, TARGET_PATIENCE};
 use litefs_base::wait::RECHECK;
 use litefs_config::{self as config, Consistency, Redirect};
 use litefs_net::as_last;
@@ -463,7 +463,7 @@ impl Proxy {
             let now = Instant::now();
             let awaits_release = self.node.health.service() != Service::All;
             if awaits_release {
-                deadline = deadline.max(inbound.started + TARGET_PATIENCE);
+                deadline = deadline.max(inbound.started + DEPLOY_HOLD);
             }
             if now >= deadline {
                 return if awaits_release {

@@ -338,7 +338,12 @@ pub trait Sink: Send + Sync + 'static {
     }
 
     /// Takes the text of [`Source::notice`]. The stream waits until this returns.
-    fn notice(&self, _text: &str) {}
+    ///
+    /// # Errors
+    /// The stream ends before the commits that follow.
+    fn notice(&self, _text: &str) -> Result<(), String> {
+        Ok(())
+    }
 
     /// Learns that the primary needs copies of pages that its disk has damaged. Does not block.
     fn asked_for_pages(&self) {}

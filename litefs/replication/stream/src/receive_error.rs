@@ -67,6 +67,9 @@ pub enum ReceiveError {
     /// The primary closed the connection.
     #[error("the primary closed the connection")]
     Eof,
+    /// This node cannot use a notice, on which later commits depend.
+    #[error("this node takes no further commit: {0}")]
+    Notice(String),
     /// This node needs pages again that it had.
     #[error("a database on this node is damaged, and is fetched again")]
     Damaged,

@@ -184,8 +184,7 @@ impl Lender {
         // INV-DEPLOY-1: a deploy has the data to itself.
         let can_lend = !self.roles.stops_lending.load(Ordering::Acquire)
             && db.is_writable()
-            && self.roles.ports.admission().rights().service == Service::All
-            && !self.roles.programs.is_paused();
+            && self.roles.ports.admission().rights().service == Service::All;
         let is_free = || can_lend && self.locks.lend(name);
         let answer = self.state.lock().ask(ask, Instant::now(), is_free);
         Ok(match answer {
@@ -285,7 +284,6 @@ impl Lender {
             &self.loans_changed,
             &self.queue_moved,
             &self.locks.changed,
-            &self.roles.programs.resumed,
             &self.node.hub.changed,
             &self.node.hooks.role_changed,
         ];

@@ -105,18 +105,12 @@ impl Intents<'_> {
             Role::Shm(_) if takes(WRITE) && is_in_wal_mode(&db) => Some(Intent::Lock),
             Role::Shm(_) if takes(WRITE) => Some(Intent::Write),
             Role::Main if takes(RESERVED) => Some(Intent::Write),
-            _ => Some(Intent::Read),
+            _ => None,
         }
     }
 
     pub(super) fn hears_wal_commits(&self) -> bool {
         self.0.node.mount.guards_wals.get().is_some() && self.0.store.admission.is_watching()
-    }
-
-    /// An open stands for the first read, which only a program with the library would tell.
-    pub(super) fn of_first_read(&self, request: &OpenRequest<'_>) -> Option<Intent> {
-        let is_read = self.hears_wal_commits() && !request.create && self.0.has_pages(request.path);
-        (is_read && !self.is_own(request.path, request.caller)).then_some(Intent::Read)
     }
 
     pub(super) fn of_open(&self, request: &OpenRequest<'_>) -> Option<Intent> {
@@ -140,12 +134,16 @@ impl Intents<'_> {
             _ if self.is_own(path, caller) => None,
             _ if self.0.watches(path) => Some(Intent::File),
             Role::Journal(main) => self.0.has_main(&main).then_some(Intent::Write),
-            _ => (!self.0.store.below(path).is_empty()).then_some(Intent::Write),
+            _ if !self.0.store.below(path).is_empty() => Some(Intent::Write),
+            // A reader makes and removes these.
+            Role::Wal(_) | Role::Shm(_) => None,
+            Role::Main => (!matches!(op, Op::Truncate { .. })).then_some(Intent::Name),
         };
         match op {
             Op::Create { path } | Op::Unlink { path } | Op::Truncate { path, .. } => of_path(path),
             Op::Rename { from, to, .. } | Op::Link { from, to } => {
-                of_path(to).or_else(|| of_path(from))
+                let both = [of_path(to), of_path(from)].into_iter().flatten();
+                both.min_by_key(|intent| *intent == Intent::Name)
             }
             Op::Write { path, data, .. } if self.hears_wal_commits() && may_commit(data) => {
                 let is_wal = self.0.owner_by(path, "-wal").is_some();
@@ -156,10 +154,9 @@ impl Intents<'_> {
     }
 
     pub(super) fn of_change(&self, change: &Change<'_>) -> Option<Intent> {
-        self.0
-            .files
-            .as_ref()?
-            .is_concerned(change)
-            .then_some(Intent::File)
+        match self.0.files.as_ref()?.is_concerned(change) {
+            true => Some(Intent::File),
+            false => matches!(change, Change::Make(_)).then_some(Intent::Name),
+        }
     }
 }

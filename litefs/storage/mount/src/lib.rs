@@ -508,7 +508,6 @@ impl litefs_fuse::Volume for LiteVolume {
 
     fn open_may_block(&self, request: &OpenRequest<'_>) -> bool {
         if self.begins_database(request)
-            || Intents(self).may_wait(request.caller, |it| it.of_first_read(request))
             || Intents(self).may_wait(request.caller, |it| it.of_open(request))
             || self.ends_file(request)
             || self.damaged_at(request).is_some()
@@ -573,7 +572,6 @@ impl litefs_fuse::Volume for LiteVolume {
         }
         unfit::refuse_name(self, request)?;
         lockless::refuse_outrun_writer(self, request)?;
-        Intents(self).admit(request.caller, |it| it.of_first_read(request))?;
         Intents(self).admit(request.caller, |it| it.of_open(request))?;
         if let Some(files) = &self.files {
             files.guard(request.path, request.caller)?;

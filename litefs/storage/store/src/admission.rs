@@ -20,9 +20,9 @@ use tokio::sync::watch;
 pub enum Intent {
     /// It opens a database for writing. If the kernel has the locks, no further intent need follow.
     Open,
-    /// It locks a database, and so begins to read.
-    Read,
-    /// It takes the write lock of a WAL. This request can wait through a change of the role.
+    /// It changes a name that is not replicated. Its next start could find that.
+    Name,
+    /// It takes the write lock of a WAL, and tries again after a refusal.
     Lock,
     /// It changes a database in another way.
     Write,
@@ -180,7 +180,12 @@ pub trait Admission: Send + Sync {
         None
     }
     /// Takes the primary's notice. Blocks, and so holds back the commits that follow it.
-    fn hear(&self, _notice: &str) {}
+    ///
+    /// # Errors
+    /// The node cannot read or store it, and must take no later commit.
+    fn hear(&self, _notice: &str) -> Result<(), String> {
+        Ok(())
+    }
     /// Learns that this node has all that the primary had at a time.
     fn caught_up(&self, _primary_ms: i64) {}
     /// Learns that a stream to this node has begun or ended, so notices may have been missed.

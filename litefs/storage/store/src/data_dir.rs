@@ -473,7 +473,7 @@ impl DataDir {
     /// Replaces a file of that directory, durably.
     pub fn set_deploy_note(&self, name: &str, note: &impl Serialize) -> anyhow::Result<()> {
         let (dir, mut note) = (self.deploy(), serde_json::to_value(note)?);
-        note["version"] = 2.into();
+        note["version"] = 3.into();
         if !dir.exists() {
             // It gets copies of private databases.
             let made = fs::DirBuilder::new()

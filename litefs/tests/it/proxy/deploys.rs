@@ -1,6 +1,7 @@
 //! Deploys of good and bad releases. `release.py` says what the words of their names do.
 
 mod orders;
+mod starts;
 mod undo;
 mod writers;
 
@@ -321,58 +322,6 @@ fn a_release_without_a_migration_boots_beside_the_old_one_and_rolls_back() {
     site.spawn(2, "v1");
     site.until_stage(0, "current");
     assert_eq!(site.migrations(), "v1 boots ");
-}
-
-fn loses_no_row_that_came_after_its_read(dir: &Path, keys: &'static str, first: &str) {
-    let mut site = Site::start(dir, 3, keys, first);
-    site.replace(2, "renames-reads");
-    site.until_at("reads");
-    assert_eq!(site.post(1), format!("{first} 2"));
-    site.go();
-    site.until_healthy(2);
-    assert_eq!(site.post(0), "renames-reads 3");
-    site.until_files(1, true);
-}
-
-#[test]
-fn a_migration_loses_no_row_that_came_after_its_read() {
-    for keys in [USUAL, SERVED] {
-        let dir = litefs_testkit::fixture!();
-        loses_no_row_that_came_after_its_read(dir.path(), keys, "v1");
-    }
-}
-
-#[test]
-fn a_migration_without_the_library_loses_no_row() {
-    let dir = litefs_testkit::fixture!();
-    require_tracing!();
-    loses_no_row_that_came_after_its_read(dir.path(), BYPASSED, "v1");
-}
-
-#[test]
-fn a_migration_with_served_locks_runs_once() {
-    let dir = litefs_testkit::fixture!();
-    let mut site = Site::start(dir.path(), 3, SERVED, "v1");
-    site.replace(2, "renames");
-    site.until_healthy(2);
-    assert_eq!(site.migrations(), "v1 renames ");
-}
-
-#[test]
-fn a_migration_with_traced_locks_does_not_write_when_the_role_comes_unasked() {
-    let dir = litefs_testkit::fixture!();
-    require_tracing!();
-    let mut site = Site::start(dir.path(), 3, BYPASSED, "v1");
-    site.replace(2, "renames-reads-lurks");
-    site.until_at("reads");
-    assert_eq!(site.post(1), "v1 2");
-    site.go();
-    // The primary has no other successor.
-    site.cluster.nodes[1].kill();
-    site.cluster.nodes[0].stop();
-    site.spawn(1, "v1");
-    site.until_healthy(2);
-    assert_eq!(site.post(2), "renames-reads-lurks 3");
 }
 
 /// Deploys each release on the last node, and a good one after them.

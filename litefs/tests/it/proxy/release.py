@@ -34,12 +34,34 @@ def has_renamed(db: sqlite3.Connection) -> bool:
     return any(row[1] == "text" for row in db.execute("pragma table_info(notes)").fetchall())
 
 
+def note_start(word: str) -> None:
+    with (top / f"starts-{release}").open("a") as log:
+        log.write(f"{word}{' on a replica' if (mount / '.primary').exists() else ''};")
+
+
+def make_unless_found(name: str) -> None:
+    if not (mount / name).exists():
+        with contextlib.closing(connect(name)) as db:
+            db.execute("create table made(x)")
+
+
+def swap_in_a_copy() -> None:
+    with contextlib.closing(connect("old.db")) as old:
+        old.execute("vacuum into ?", [str(mount / "copy.db")])
+    with contextlib.closing(connect("copy.db")) as copy:
+        copy.execute("create table swapped(x)")
+    (mount / "copy.db").rename(mount / "old.db")
+
+
 def migrate() -> None:
-    # A kill reaches one generation of processes after the other.
-    for _ in range(20 if "reads" in release else 0):
-        if os.fork():
-            os._exit(os.wait()[1] != 0)
+    note_start("migrate")
+    if "tests" in release:
+        make_unless_found("tested.db")
+    if "swaps" in release:
+        swap_in_a_copy()
     db, photo = connect(), mount / "media/photo"
+    if "exclusive" in release:
+        db.executescript("pragma locking_mode=exclusive; create table exclusive(x)")
     if not db.execute("pragma table_info(notes)").fetchall():
         mode = "delete" if "journal" in release else "wal"
         db.executescript(f"pragma journal_mode={mode}; create table notes(body)")
@@ -52,8 +74,6 @@ def migrate() -> None:
     if "renames" in release and not has_renamed(db):
         rows = db.execute("select body from notes").fetchall()
         stop_at("reads")
-        while "lurks" in release and (mount / ".primary").exists():
-            time.sleep(0.001)
         db.executescript("drop table notes; create table notes(text)")
         db.executemany("insert into notes values(?)", rows)
         text = photo.read_text()
@@ -156,7 +176,12 @@ if step == "migrate":
 elif "crashes" in release:
     sys.exit(4)
 else:
+    note_start("serve")
     stop_at("boots")
+    if "makes" in release:
+        make_unless_found("made.db")
+    if "insists" in release and (mount / ".primary").exists():
+        sys.exit(5)
     if "seeds" in release:
         connect().execute("insert into notes values('seed')")
         sys.exit(4)

@@ -183,5 +183,5 @@ fn a_read_without_a_primary_fills_a_token_that_no_node_answers_with_older_rows()
     assert_eq!(read.body, "current 2");
     let token = read.header("litefs-position").unwrap();
     assert!(token.starts_with("*:"), "{token}");
-    assert_ne!(get(late.proxy, "/count", &with(&token)).body, "replica 1");
+    assert_ne!(get(late.proxy, "/count", &with(token)).body, "replica 1");
 }

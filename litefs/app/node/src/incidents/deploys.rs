@@ -53,7 +53,7 @@ fn lines(record: &Record) -> Vec<Line> {
 /// meanwhile, because that is the incident.
 pub(super) fn why_held(report: &Report, since_ms: i64) -> Option<String> {
     let (all, own) = (&report.releases, report.release.as_deref());
-    let mut failed = all.records.iter().filter(|record| !record.why.is_empty());
+    let mut failed = all.records.iter().filter(|record| !record.has_served());
     if failed.any(|record| Some(&*record.release) == own && record.ended_ms >= since_ms) {
         return None;
     }

@@ -118,7 +118,10 @@ fn desk(
         joined.election(),
         joined.diverged.clone(),
     );
-    Arc::new(desk.following(joined.target.subscribe(), joined.files(), joined.home()))
+    let desk = Arc::new(desk.following(joined.target.subscribe(), joined.files(), joined.home()));
+    let weak = Arc::downgrade(&desk);
+    (sleeper.own_problem).get_or_init(|| Box::new(move || weak.upgrade()?.own_problem()));
+    desk
 }
 
 fn api(
@@ -214,7 +217,7 @@ impl Serving {
             names: litefs_rpc::OwnNames::new(config.lease.host_names()),
             budget,
             linger: linger(config),
-            retiring: sleeper.ending.clone(),
+            retiring: sleeper.closing.clone(),
             closing: <_>::default(),
         };
         let verifier = verify::Verifier::new(
@@ -308,7 +311,7 @@ impl Serving {
     /// Returns loans and hands the role over while other nodes can reach this one, then closes the
     /// port.
     pub(crate) async fn stop(self, config: &Resolved, joined: &Joined) {
-        let way = self.sleeper.way();
+        let way = self.sleeper.ending.way();
         let mut recording = tokio::spawn(self.recorder.stop(way.and(self.sleeper.hours()))).fuse();
         drop(self.tasks);
         let node = &joined.roles.ports.node;

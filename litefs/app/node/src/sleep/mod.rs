@@ -1,22 +1,22 @@
-//! Gathers what the crate `sleep` decides by, and wakes other nodes. `ending` has the way to sleep.
+//! Gathers what the crate `sleep` decides by, and wakes other nodes. `host` has the steps of a sleep.
 
-mod ending;
+mod host;
 
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use litefs_consensus::View;
 use litefs_incident::Hours;
 use litefs_sleep::decide::{self, Place, Situation, Step};
+use litefs_sleep::ending::Ending;
 use litefs_sleep::{Note, Visits, Waker, peers};
 use parking_lot::Mutex;
-use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use self::ending::Phase;
-pub(crate) use self::ending::{Order, PATH};
+use self::host::Node;
+pub(crate) use self::host::{Order, PATH};
 use crate::backups::Backups;
 use litefs_base::clock;
 use litefs_base::complaint::is_news;
@@ -34,6 +34,9 @@ const FILE: &str = "sleep";
 /// The pauses between the wakes of a node without a primary grow from the first to the second.
 const WAKE_PAUSES: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(5)];
 
+/// Returns a problem that only this node can tell of.
+type OwnProblem = Box<dyn Fn() -> Option<String> + Send + Sync>;
+
 /// Lets a node sleep. Without the section `sleep` it does nothing.
 pub(crate) struct Sleeper {
     config: Resolved,
@@ -44,9 +47,10 @@ pub(crate) struct Sleeper {
     started_at: Instant,
     /// How many commands have begun. Each holds a clone while it runs.
     commands: Arc<AtomicU64>,
-    phase: watch::Sender<Phase>,
+    pub(crate) ending: Ending,
     /// Is cancelled when the node begins to fall asleep.
-    pub(crate) ending: CancellationToken,
+    pub(crate) closing: CancellationToken,
+    pub(crate) own_problem: OnceLock<OwnProblem>,
     /// A leaf lock.
     state: Mutex<State>,
 }
@@ -130,8 +134,9 @@ impl Sleeper {
                 .and_then(|it| it.wake.as_deref().map(Waker::new)),
             started_at: Instant::now(),
             commands: Arc::default(),
-            phase: watch::Sender::new(Phase::Awake),
-            ending: CancellationToken::new(),
+            ending: Ending::default(),
+            closing: CancellationToken::new(),
+            own_problem: OnceLock::new(),
             state: Mutex::new(State {
                 note,
                 visits: Visits::default(),
@@ -142,8 +147,12 @@ impl Sleeper {
         })
     }
 
-    fn parts(&self) -> Option<(&Sleep, &Elected)> {
-        (self.config.lease.election.sleep.as_ref()).zip(self.site.elected.as_deref())
+    fn node(&self) -> Option<Node<'_>> {
+        Some(Node {
+            sleeper: self,
+            settings: self.config.lease.election.sleep.as_ref()?,
+            elected: self.site.elected.as_deref()?,
+        })
     }
 
     /// Keeps the node awake until the result is dropped.
@@ -158,9 +167,9 @@ impl Sleeper {
     /// The node never sleeps, or is about to end.
     pub(crate) fn begin_job(&self) -> Result<impl Send + Sync + use<>, NodeError> {
         let running = self.begin_command();
-        match (self.parts(), *self.phase.borrow()) {
+        match (self.node(), self.ending.is_awake()) {
             (None, _) => Err(NodeError::NoEndpoint(format!("POST {AWAKE_PATH}"))),
-            (_, Phase::Awake) => Ok(running),
+            (_, true) => Ok(running),
             _ => Err(NodeError::conflict(
                 "this node is about to end",
                 "start its machine again, and repeat the command",
@@ -170,19 +179,19 @@ impl Sleeper {
 
     /// Returns the node's hours, if it sleeps at times.
     pub(crate) fn hours(&self) -> Option<Hours> {
-        self.parts()?;
+        self.node()?;
         Some(self.state.lock().note.hours(clock::wall_ms()))
     }
 
     /// Wakes other nodes and puts this one to sleep, until the node stops.
     pub(crate) async fn run(self: Arc<Self>) {
-        let (Some((settings, elected)), mut phase) = (self.parts(), self.phase.subscribe()) else {
+        let Some(node) = self.node() else {
             return;
         };
         tokio::select! {
-            _ = phase.wait_for(|it| *it == Phase::Stopping) => {}
-            () = self.keep_looking(settings, elected) => {}
-            () = self.fall_asleep(settings, elected) => {}
+            () = self.ending.until_stopping() => {}
+            () = self.keep_looking(node.settings, node.elected) => {}
+            () = self.ending.fall_asleep(&node) => {}
         }
     }
 
@@ -267,7 +276,7 @@ impl Sleeper {
                 _ => Vec::new(),
             };
             for (waker, name) in self.waker.iter().cycle().zip(&names) {
-                if *name != self.config.lease.hostname && *self.phase.borrow() == Phase::Awake {
+                if *name != self.config.lease.hostname && self.ending.is_awake() {
                     waker.wake(name);
                 }
             }

@@ -41,13 +41,8 @@ struct Notice {
     /// Replicas keep responses for as long as this stays the same (`proxy::cache`).
     #[serde(rename = "edition")]
     generation: Option<u64>,
-    /// See [`Ledger::site`]. Versions up to 0.5.1 do not tell.
-    #[serde(default = "untold")]
+    /// See [`Ledger::site`].
     site: Option<Fitness>,
-}
-
-fn untold() -> Option<Fitness> {
-    Some(Fitness::Untold)
 }
 
 impl Ledger {
@@ -65,7 +60,7 @@ impl Ledger {
     fn is_minded_by(&self, guard: &Guard, intent: Intent) -> bool {
         match (guard, intent) {
             (Guard::Trial(trial), _) => trial.minds(intent),
-            (_, Intent::Read) | (Guard::Barrier { sees_locks: true }, Intent::Open) => false,
+            (_, Intent::Name) | (Guard::Barrier { sees_locks: true }, Intent::Open) => false,
             _ => self.owner.is_primary() && self.service() != Service::All,
         }
     }
@@ -221,15 +216,14 @@ impl Admission for Ledger {
             is_withheld: (known.withheld.as_ref()).is_some_and(|ends| ends.epoch == epoch),
             generation: (known.first_generation).map(|no| no ^ (epoch << 32) ^ known.notice_no),
             at_ms: self.wall_ms(),
-            site: self.release().map_or(untold(), |_| known.site),
+            site: self.release().map_or(Some(Fitness::Untold), |_| known.site),
         };
         Some((known.notice_no, serde_json::to_string(&notice).ok()?))
     }
 
-    fn hear(&self, notice: &str) {
-        let Ok(notice) = serde_json::from_str::<Notice>(notice) else {
-            return tracing::error!("cannot read the primary's releases: upgrade this node");
-        };
+    fn hear(&self, notice: &str) -> Result<(), String> {
+        let notice = serde_json::from_str::<Notice>(notice)
+            .map_err(|error| format!("cannot read the releases ({error}): upgrade this node"))?;
         let (was_exposed, began) = (self.is_exposed(), Instant::now());
         self.change(|known| {
             let before = known.releases.clone();
@@ -238,11 +232,12 @@ impl Admission for Ledger {
             (known.exposure).hear(&before, &known.releases, notice.is_withheld, notice.at_ms);
             true
         });
-        self.save();
+        self.save().map_err(|error| format!("{error:#}"))?;
         let wait = Wait::on([&self.reads.ended]).by(began + RUNNING_READS);
         let _ = wait.block_until(|| {
             was_exposed || !self.is_exposed() || self.reads.count.load(Ordering::SeqCst) == 0
         });
+        Ok(())
     }
 
     fn caught_up(&self, primary_ms: i64) {

@@ -33,15 +33,6 @@ pub(super) fn positions(store: &Store) -> Positions {
     live.map(|db| (db.name().clone(), db.pos())).collect()
 }
 
-pub(super) fn digest(positions: &Positions) -> u32 {
-    let text = String::from_iter(
-        positions
-            .iter()
-            .map(|(name, pos)| format!("{name} {pos}\n")),
-    );
-    litefs_rpc::behaviour::digest([text.as_bytes()])
-}
-
 /// Logs all that programs have committed. Blocks.
 pub(super) fn capture(store: &Store) -> Result<(), DbError> {
     for db in store.all() {

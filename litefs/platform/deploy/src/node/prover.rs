@@ -104,7 +104,7 @@ impl Prover {
         (self.states()).is_ok_and(|now| self.proof.lock().has_others(&now))
     }
 
-    /// Asks the proof of a deploy. One of a version up to 0.5.1 has none, and is undone.
+    /// Asks the proof of a deploy. An open one from a version up to 0.5.1 has none, and is undone.
     pub(super) fn shows(
         &self,
         id: DeployId,

@@ -1,9 +1,10 @@
 //! Starts and ends the programs for the driver.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use litefs_base::timeouts::RUNNING_REQUESTS;
+use litefs_base::timeouts::{DEPLOY_HOLD, RUNNING_REQUESTS};
 use litefs_config::{Deploy, Resolved};
 use litefs_exec::Order;
 use parking_lot::Mutex;
@@ -16,12 +17,18 @@ use crate::host::{Launch, Programs};
 use crate::ledger::Guard;
 use crate::steps::Progress;
 
+/// A server that was silent under its guard gets this long when it is alone. It probably listens on
+/// another port, and the writes that wait meanwhile must not fail.
+const SECOND_START: Duration = DEPLOY_HOLD.saturating_sub(Duration::from_secs(10));
+
 pub(super) struct Runner<'a> {
     config: &'a Resolved,
     section: &'a Deploy,
     parts: &'a Arc<Databases>,
     /// A leaf lock.
     trial: Mutex<Option<Arc<Trial>>>,
+    /// The last trial was guarded, and has used up its time.
+    was_silent: AtomicBool,
 }
 
 impl<'a> Runner<'a> {
@@ -35,6 +42,7 @@ impl<'a> Runner<'a> {
             section,
             parts,
             trial: Mutex::default(),
+            was_silent: AtomicBool::new(false),
         }
     }
 
@@ -55,9 +63,16 @@ impl Programs for Runner<'_> {
 
     fn start_trial(&self, launch: Launch, is_alone: bool) {
         let positions = data::positions(&self.parts.site.ports().store);
+        let last_migration = self.config.exec.iter().rposition(|entry| entry.migrate);
+        let was_silent = self.was_silent.swap(false, Ordering::Relaxed) && launch.skips_migration;
         let rules = Rules {
             migrations: self.config.exec.iter().map(|entry| entry.migrate).collect(),
-            start_timeout: self.section.start_timeout,
+            hands_back_after: last_migration
+                .filter(|_| launch.may_hand_back && !launch.skips_migration),
+            start_timeout: match was_silent {
+                true => self.section.start_timeout.min(SECOND_START),
+                false => self.section.start_timeout,
+            },
             target: (self.config.proxy.iter())
                 .map(|proxy| proxy.target.authority().as_str())
                 .collect(),
@@ -67,8 +82,8 @@ impl Programs for Runner<'_> {
         *self.trial.lock() = Some(Trial::start(self.parts, rules, is_alone));
     }
 
-    fn progress(&self) -> Option<(Progress, bool)> {
-        (self.trial()).map(|trial| (trial.progress(), trial.is_set_up()))
+    fn progress(&self) -> Option<Progress> {
+        self.trial().map(|trial| trial.progress())
     }
 
     async fn news(&self) {
@@ -78,15 +93,6 @@ impl Programs for Runner<'_> {
         }
     }
 
-    async fn open_trial(&self) -> anyhow::Result<bool> {
-        let trial = self.trial();
-        spawn_blocking(move || trial.map_or(Ok(false), |trial| trial.open())).await?
-    }
-
-    fn is_past_migration(&self) -> bool {
-        self.trial().is_some_and(|trial| trial.is_past_migration())
-    }
-
     fn set_outdated(&self, is_outdated: bool) {
         self.parts.supervisor.set_outdated(is_outdated);
     }
@@ -94,6 +100,8 @@ impl Programs for Runner<'_> {
     async fn stop(&self, may_finish: bool) -> anyhow::Result<()> {
         let (trial, supervisor) = (self.trial.lock().take(), self.parts.supervisor.clone());
         let (site, stop_timeout) = (self.parts.site.clone(), self.section.stop_timeout);
+        let was_silent = trial.as_ref().is_some_and(|trial| trial.is_overdue());
+        self.was_silent.store(was_silent, Ordering::Relaxed);
         let halting = spawn_blocking(move || match trial {
             Some(trial) => {
                 // Its commits stay in any case, so it may finish its job.

@@ -27,7 +27,7 @@ use litefs_store::admission::{Admission, Fitness, Service};
 use litefs_stream::replicas::Replicas;
 use litefs_write_forwarding::{LeasedEpoch, Refusals};
 
-/// How long a migration that has only read keeps writes waiting.
+/// The pause after a program has answered with an error.
 pub(super) const PAUSE: Duration = Duration::from_secs(1);
 
 /// The parts of a node that a deploy uses.
@@ -163,41 +163,19 @@ impl Site {
     }
 
     async fn reply(self: &Arc<Self>, node: u64, wish: DeployStep) -> anyhow::Result<Reply> {
-        let (programs, mut reply) = (
-            &self.roles.programs,
-            asking::grant(self, node, &wish).await?,
-        );
-        match wish {
-            DeployStep::Pause => {
-                programs.pause(PAUSE);
-                // If a request commits later, the migration starts again.
-                let _ = timeout(PAUSE / 4, programs.until_idle()).await;
-                let store = self.ports().store.clone();
-                spawn_blocking(move || data::capture(&store)).await??;
-                reply.digest = data::digest(&data::positions(&self.ports().store));
-            }
-            DeployStep::Resume => programs.pause(Duration::ZERO),
-            DeployStep::Role(will_migrate) => self.hand_over(node, will_migrate).await?,
-            DeployStep::Claim(_) | DeployStep::Note(_) | DeployStep::Restored(_) => {}
+        let reply = asking::grant(self, node, &wish).await?;
+        if let DeployStep::Role(will_migrate) = wish {
+            let handoff = self.elected()?.handoff.clone();
+            // A job may take longer than the caller waits.
+            let handing = tokio::spawn(async move {
+                match will_migrate {
+                    true => fittest::before_migration(&handoff, node).await,
+                    false => fittest::after_jobs(&handoff, node).await,
+                }
+            });
+            handing.await??;
         }
         Ok(reply)
-    }
-
-    async fn hand_over(&self, to: u64, will_migrate: bool) -> anyhow::Result<()> {
-        let (programs, handoff) = (self.roles.programs.clone(), self.elected()?.handoff.clone());
-        // A job may take longer than the caller waits.
-        let handing = tokio::spawn(async move {
-            if will_migrate && programs.is_paused() {
-                programs.pause(2 * PAUSE);
-            }
-            let handed = match will_migrate {
-                true => fittest::before_migration(&handoff, to).await,
-                false => fittest::after_jobs(&handoff, to).await,
-            };
-            programs.pause(Duration::ZERO);
-            handed
-        });
-        handing.await?
     }
 }
 
@@ -287,17 +265,7 @@ impl Cluster for Arc<Site> {
             node: show_id(me),
             wish,
         };
-        match peers.post(&url, STEP_PATH, &request, patience).await {
-            // Version 0.4.0 knows no deploys. This node needs its role even to note a failure.
-            Err(error) if error.to_string().contains(" answered 404") => match request.wish {
-                DeployStep::Claim(_) => Ok(Reply::default()),
-                DeployStep::Role(_) | DeployStep::Note(_) => {
-                    (peers.handoff(&url, me, HANDOFF_RESPONSE).await).map(|_| Reply::default())
-                }
-                _ => Err(error),
-            },
-            reply => reply,
-        }
+        peers.post(&url, STEP_PATH, &request, patience).await
     }
 
     fn tell(&self, wish: DeployStep) {

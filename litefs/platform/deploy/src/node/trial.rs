@@ -4,18 +4,14 @@ use std::net::TcpStream;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use parking_lot::{Condvar, Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-use super::data::{self, Positions};
 use super::databases::Databases;
 use super::site::{PAUSE, Site, boot_pause};
-use crate::asking::ask;
-use crate::host::Cluster;
 use crate::ledger::Guard;
-use crate::messages::DeployStep;
 use crate::proof::{Proof, States};
 use crate::steps::Progress;
 use litefs_base::complaint::is_news;
@@ -24,7 +20,7 @@ use litefs_exec::{Order, Origin, Supervisor};
 use litefs_proxy::Checked;
 use litefs_store::admission::{Admission, Intent};
 
-/// How long a write waits for the role. Its program cannot be killed meanwhile.
+/// How long the role waits for killed programs to end.
 const ROLE_PATIENCE: Duration = Duration::from_secs(8);
 /// A refusal waits so long, so that the kill arrives before the program can handle an error.
 const KILLING: Duration = Duration::from_millis(100);
@@ -43,27 +39,19 @@ const SLOW_CHECK: Duration = Duration::from_secs(1);
 /// What happens to a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Door {
-    /// None has come.
+    /// It ends the programs.
     Guarded,
-    /// One waits for the role.
-    Knocked,
-    /// One was refused, and the programs are killed.
+    /// The programs are killed.
     Shut,
     Open,
 }
 
 struct State {
     door: Door,
-    /// The turn as the primary in which the door has opened.
+    /// The turn as the primary in which the programs have the data to themselves.
     turn: Option<u64>,
     /// The index of the entry that runs.
     entry_index: usize,
-    /// That entry has read nothing older than this.
-    seen: Positions,
-    /// It has taken a lock, or is no migration.
-    has_read: bool,
-    /// The primary holds its writes for it.
-    is_paused: bool,
     /// The entries before the server have changed a file.
     has_changed_files: bool,
     /// The states at a look that the server has outlived without its port.
@@ -79,6 +67,8 @@ struct State {
 pub(super) struct Rules {
     /// Whether each entry of `exec` is a migration.
     pub(super) migrations: Vec<bool>,
+    /// The last migration, if the list is to end there unless data has changed.
+    pub(super) hands_back_after: Option<usize>,
     pub(super) start_timeout: Duration,
     pub(super) skips_migration: bool,
     /// The host and the port of the server.
@@ -100,7 +90,6 @@ pub(super) struct Trial {
     deaf_at: Mutex<Option<(Instant, Option<States>)>>,
     /// Order: before the supervisor's lock and the store's.
     state: Mutex<State>,
-    door_moved: Condvar,
     /// Is notified when the verdict comes, or the programs are killed.
     decided: Signal,
     /// Wakes the driver.
@@ -123,16 +112,12 @@ impl Trial {
                 door: if is_alone { Door::Open } else { Door::Guarded },
                 turn: is_alone.then(|| site.roles.turn()),
                 entry_index: 0,
-                seen: Positions::new(),
-                has_read: true,
-                is_paused: false,
                 has_changed_files: false,
                 deaf: None,
                 asked_at: None,
                 verdict: Progress::Starting,
                 judge: None,
             }),
-            door_moved: Condvar::new(),
             decided: Signal::default(),
             news: Notify::new(),
         });
@@ -148,13 +133,25 @@ impl Trial {
         trial
     }
 
-    fn positions(&self) -> Positions {
-        data::positions(&self.site.ports().store)
+    /// Returns whether all data is as it was before the open deploy. Blocks.
+    fn is_unchanged(&self) -> bool {
+        let deploy = self.parts.undoer.deploy();
+        let has_same_pages = |id| self.parts.prover.shows(id, Proof::is_unchanged);
+        !self.state.lock().has_changed_files
+            && deploy.is_some_and(|id| has_same_pages(id).unwrap_or(false))
     }
 
     /// Learns that an entry starts, so the one before it has succeeded.
     fn enter(self: &Arc<Self>, index: usize) {
         self.look_at_trace(true);
+        let follows_migration = (self.rules.hands_back_after).is_some_and(|last| last + 1 == index);
+        if follows_migration && self.is_unchanged() {
+            let mut state = self.state.lock();
+            if state.door == Door::Open {
+                state.verdict = Progress::Unchanged;
+                self.shut(&mut state);
+            }
+        }
         let (is_server, deaf_at) = (
             index + 1 == self.rules.migrations.len(),
             self.deaf_at.lock(),
@@ -163,14 +160,6 @@ impl Trial {
         let mut state = self.state.lock();
         if state.door == Door::Shut {
             return;
-        }
-        if state.door == Door::Guarded {
-            (state.seen, state.has_read) = (self.positions(), !self.rules.migrations[index]);
-            if std::mem::take(&mut state.is_paused) {
-                // The pause also ends by itself.
-                let _runtime = self.runtime.enter();
-                self.site.tell(DeployStep::Resume);
-            }
         }
         state.entry_index = index;
         if let Some(noted) = noted.filter(|_| state.judge.is_none()) {
@@ -315,7 +304,6 @@ impl Trial {
         self.supervisor.kill();
         state.door = Door::Shut;
         self.decided.notify();
-        self.door_moved.notify_all();
         self.news.notify_one();
     }
 
@@ -324,44 +312,27 @@ impl Trial {
         let failure = self.supervisor.failure();
         self.look_at_trace(failure.is_some());
         let state = self.state.lock();
-        match state.door {
+        match (state.door, &state.verdict) {
+            (Door::Shut, _) if state.turn.is_none() => Progress::Failed("it writes".to_owned()),
             // The verdict is the cause of this kill.
-            Door::Shut if state.turn.is_some() && matches!(state.verdict, Progress::Failed(_)) => {
-                state.verdict.clone()
-            }
-            Door::Knocked | Door::Shut => Progress::WantsToWrite,
-            _ => failure.map_or_else(|| state.verdict.clone(), Progress::Failed),
+            (Door::Shut, Progress::Failed(_) | Progress::Unchanged) => state.verdict.clone(),
+            // The node has lost the role.
+            (Door::Shut, _) => Progress::Starting,
+            (_, verdict) => failure.map_or_else(|| verdict.clone(), Progress::Failed),
         }
     }
 
     /// Returns whether all entries before the last one have succeeded.
-    pub(super) fn is_set_up(&self) -> bool {
+    fn is_set_up(&self) -> bool {
         self.state.lock().judge.is_some()
     }
 
-    /// Returns whether a further start needs no migration, because it had nothing to do.
-    pub(super) fn is_past_migration(&self) -> bool {
-        let left = &self.rules.migrations[self.state.lock().entry_index..];
-        self.rules.skips_migration || !left.contains(&true)
-    }
-
-    /// Lets the programs write, unless they may have read older data. Returns whether it did.
-    /// Blocks.
-    pub(super) fn open(&self) -> anyhow::Result<bool> {
-        self.has_listened();
-        let (deaf_at, mut state) = (self.deaf_at.lock(), self.state.lock());
-        if state.door == Door::Shut || state.seen != self.positions() {
-            return Ok(false);
-        }
-        state.turn = Some(self.site.roles.turn());
-        if state.judge.is_some() {
-            MutexGuard::unlocked(&mut state, || self.prove_setup(deaf_at.is_none()))?;
-        }
-        if state.door != Door::Shut {
-            state.door = Door::Open;
-            self.door_moved.notify_all();
-        }
-        Ok(state.door == Door::Open)
+    /// Returns whether a guarded server has used up its time, without an attempt to write.
+    pub(super) fn is_overdue(&self) -> bool {
+        let state = self.state.lock();
+        state.door == Door::Guarded
+            && matches!(state.verdict, Progress::Failed(_))
+            && self.began.elapsed() >= self.rules.start_timeout
     }
 
     /// Kills the programs. Does not block.
@@ -386,32 +357,8 @@ impl Trial {
         let mut state = self.state.lock();
         state.judge.iter().for_each(tokio::task::AbortHandle::abort);
         (state.door, state.turn) = (Door::Open, None);
-        self.door_moved.notify_all();
     }
 
-    /// Has the primary hold its writes for a moment, and catches up with it.
-    fn before_first_read(&self) {
-        let deadline = Instant::now() + PAUSE;
-        let (site, (tell, replied)) = (self.site.clone(), std::sync::mpsc::channel());
-        self.runtime
-            .spawn(async move { tell.send(ask(&site, DeployStep::Pause).await.ok()) });
-        if let Ok(Some(reply)) = replied.recv_timeout(PAUSE) {
-            let wait = Wait::on([&self.site.ports().node.hub.changed]).by(deadline);
-            let _ = wait.block_until(|| data::digest(&self.positions()) == reply.digest);
-        }
-        let mut state = self.state.lock();
-        if !std::mem::replace(&mut state.has_read, true) {
-            // The program may have read files already.
-            state.seen.retain(|name, _| name.is_files());
-            state
-                .seen
-                .extend(self.positions().into_iter().filter(|it| !it.0.is_files()));
-            state.is_paused = true;
-        }
-    }
-}
-
-impl Trial {
     /// Returns whether there is a migration, and nothing else has written. Blocks.
     fn may_undo(&self) -> bool {
         let deploy = self.parts.undoer.deploy().filter(|_| self.is_alone());
@@ -465,9 +412,8 @@ impl Trial {
 
 impl Admission for Trial {
     fn minds(&self, intent: Intent) -> bool {
-        let state = self.state.lock();
         match intent {
-            Intent::Read => state.door == Door::Guarded && !state.has_read,
+            Intent::Name => !self.is_alone(),
             Intent::Open => self.site.traced.is_some(),
             Intent::Lock | Intent::Write | Intent::File => true,
         }
@@ -476,11 +422,7 @@ impl Admission for Trial {
     fn admit(&self, intent: Intent, thread: Option<u32>) -> bool {
         let origin = thread.map_or(Origin::List, |thread| self.supervisor.origin(thread));
         match (intent, origin) {
-            (Intent::Read, Origin::List) if self.minds(intent) => {
-                self.before_first_read();
-                return true;
-            }
-            (Intent::Read, _) | (Intent::Open, Origin::List) => return true,
+            (Intent::Open, Origin::List) | (Intent::Name, Origin::Outside) => return true,
             // The mount will not see its commits.
             (Intent::Open, _) => {
                 return !self.site.ports().node.is_primary() || self.parts.prover.close().is_ok();
@@ -496,26 +438,13 @@ impl Admission for Trial {
             }
             _ => {}
         }
-        let mut state = self.state.lock();
-        if intent == Intent::Lock && matches!(state.door, Door::Guarded | Door::Knocked) {
-            state.door = Door::Knocked;
-            self.news.notify_one();
-            (self.door_moved).wait_while_for(
-                &mut state,
-                |it| it.door == Door::Knocked,
-                ROLE_PATIENCE,
-            );
-        }
-        let has_failed = state.door == Door::Open
-            && !MutexGuard::unlocked(&mut state, || self.await_verdict(intent));
-        if state.door != Door::Open || has_failed {
-            self.shut(&mut state);
-            drop(state);
+        let is_open = || self.state.lock().door == Door::Open;
+        if !(is_open() && self.await_verdict(intent) && is_open()) {
+            self.kill();
             #[expect(clippy::disallowed_methods, reason = "a grace period")]
             std::thread::sleep(KILLING);
             return false;
         }
-        drop(state);
         let complain = |error: &_| {
             tracing::error!("refused a change, because a failure could not be undone: {error:#}");
         };

@@ -194,7 +194,7 @@ impl World {
     fn learn(&mut self, me: usize) {
         let ledger = &self.nodes[me].ledger;
         ledger.lead(self.raft.epoch, self.raft.value.as_ref());
-        ledger.save();
+        ledger.save().unwrap();
     }
 
     /// Applies the first proposal that has the next revision. Returns whether there was one.
@@ -252,7 +252,7 @@ impl World {
             let node = &mut self.nodes[me];
             match frame {
                 Frame::Notice(notice) => {
-                    node.ledger.hear(&notice);
+                    node.ledger.hear(&notice).unwrap();
                     let revision = node.ledger.releases().revision;
                     return self.step(me, format_args!("hears revision {revision}"));
                 }
@@ -267,7 +267,7 @@ impl World {
                 }
                 Frame::CaughtUp(primary_ms) => {
                     node.ledger.caught_up(primary_ms);
-                    node.ledger.save();
+                    node.ledger.save().unwrap();
                     (node.volume.is_voter, node.life.has_caught_up) = (true, true);
                 }
             }

@@ -66,10 +66,11 @@ impl Host {
             Setup {
                 hostname: String::new(),
                 started_ms: world.nodes[self.me].life.started_ms,
-                slept_ms: None,
+                slept_ms: world.nodes[self.me].slept_ms,
                 digest: Some(world.nodes[self.me].settings),
                 is_candidate: true,
                 is_watchful: !is_primary_only,
+                has_migration: true,
                 is_primary_only,
                 boots: !is_primary_only,
                 sees_locks: true,
@@ -207,7 +208,7 @@ impl Programs for Host {
     fn run_plainly(&self) {
         let mut world = self.world();
         let program = &mut world.nodes[self.me].life.program;
-        (program.get_or_insert_with(|| Program::new(Mode::Plain, false, 0))).mode = Mode::Plain;
+        (program.get_or_insert_with(|| Program::new(Mode::Plain, None))).mode = Mode::Plain;
         world.step(self.me, format_args!("runs its programs"));
     }
 
@@ -217,30 +218,18 @@ impl Programs for Host {
             true => world.alone(self.me),
             false => Mode::Guarded,
         };
-        let node = &mut world.nodes[self.me];
-        let revision = node.ledger.releases().revision;
-        node.life.program = Some(Program::new(mode, !launch.skips_migration, revision));
+        world.nodes[self.me].life.program = Some(Program::new(mode, Some(launch)));
         world.step(self.me, format_args!("starts {mode:?}"));
     }
 
-    fn progress(&self) -> Option<(Progress, bool)> {
+    fn progress(&self) -> Option<Progress> {
         let world = self.world();
         let program = world.nodes[self.me].life.program.as_ref()?;
-        (program.mode != Mode::Plain).then(|| (program.progress.clone(), program.is_set_up))
+        (program.mode != Mode::Plain).then(|| program.progress.clone())
     }
 
     async fn news(&self) {
         pending::<()>().await;
-    }
-
-    async fn open_trial(&self) -> anyhow::Result<bool> {
-        let is_open = self.world().open_trial(self.me);
-        self.step("has tried to let its programs write").await;
-        Ok(is_open)
-    }
-
-    fn is_past_migration(&self) -> bool {
-        self.progress().is_some_and(|(_, is_set_up)| is_set_up)
     }
 
     fn set_outdated(&self, _: bool) {}
@@ -259,7 +248,16 @@ impl Data for Host {
 
     async fn store_arrival(&self, arrival: &Arrival) {
         let mut world = self.world();
-        world.nodes[self.me].volume.arrival = Some(arrival.clone());
+        let node = &mut world.nodes[self.me];
+        let before = node.volume.arrival.replace(arrival.clone());
+        let is_ordered = before.is_some_and(|old| old.since.ms != arrival.since.ms);
+        let is_staged = node.slept_ms.take().is_some() && arrival.change != 0 && is_ordered;
+        let is_served = self.ledger.site() == Some(Fitness::Serving);
+        let was_at_rest = world.nodes[self.me].was_at_rest;
+        world.check(
+            !(is_staged && is_served && was_at_rest),
+            "a wake orders a deploy",
+        );
         world.log(self.me, format_args!("{arrival:?}"));
     }
 

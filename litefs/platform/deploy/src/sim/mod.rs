@@ -41,8 +41,12 @@ litefs_mutation::mutants! {
     ExposureForgotten,
     /// An old machine that wakes makes its release current.
     WakingRollsBack,
-    /// A guarded migration goes on after it has read older data.
-    StaleReadKept,
+    /// A migration first starts on a replica.
+    MigrationGuarded,
+    /// A release has no rank once its record is gone.
+    RanksForgotten,
+    /// A wake with other settings is an order.
+    WakeOrders,
     AnswerNotAwaited,
     ShareSkipped,
     UndoSkipped,
@@ -136,6 +140,8 @@ fn a_sequence_in_which_a_job_is_undone_or_an_order_is_ignored_is_noticed() {
         (Mutant::SettingsIgnored, "does not serve again"),
         (Mutant::ReplacementIgnored, "the schema is missing"),
         (Mutant::OlderReleaseMigrates, "an older release migrates"),
+        (Mutant::RanksForgotten, "an older release migrates"),
+        (Mutant::WakeOrders, "a wake orders"),
     ] {
         litefs_mutation::set(&[mutant]);
         let mut failures = (0..2000).filter_map(|seed| storm(sequences::draw(seed), seed).err());
@@ -164,7 +170,7 @@ fn a_migration_that_is_not_alone_or_runs_twice_is_noticed() {
     assert_noticed(Mutant::ExposureIgnored, "migration", "INV-DEPLOY-2");
     assert_noticed(Mutant::ExposureForgotten, "crashes", "INV-DEPLOY-2");
     assert_noticed(Mutant::WakingRollsBack, "old machine wakes", "INV-DEPLOY-2");
-    assert_noticed(Mutant::StaleReadKept, "migration", "a row");
+    assert_noticed(Mutant::MigrationGuarded, "migration", "INV-DEPLOY-1");
 }
 
 #[test]

@@ -6,6 +6,7 @@ use rand::RngExt;
 use super::world::World;
 use super::{Mutant, is_on};
 use crate::history::{Open, Outcome};
+use crate::host::Launch;
 use crate::steps::{Mode, Progress};
 
 /// The releases, in the order of their builds.
@@ -22,16 +23,24 @@ pub(super) fn index_of(id: &str) -> usize {
 /// The behaviour of a release.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Code {
-    /// It has no migration.
+    /// Its migration has nothing to do.
     Plain,
-    /// It has none, and its server crashes.
+    /// The same, and its server crashes.
     Broken,
     Migrates,
+    /// Its migration does nothing if it finds its first part, as a script that tests for a file.
+    TestsForFile,
     FailsHalfWay,
     /// It migrates, and its server crashes.
     Crashes,
     /// It migrates, and its server is slow to fail.
     Answers500,
+}
+
+impl Code {
+    pub(super) fn is_sound(self) -> bool {
+        matches!(self, Code::Plain | Code::Migrates | Code::TestsForFile)
+    }
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -46,24 +55,23 @@ pub(super) struct Data {
 pub(super) struct Program {
     pub(super) mode: Mode,
     pub(super) progress: Progress,
-    pub(super) is_set_up: bool,
+    is_set_up: bool,
     /// The migration rebuilds the table from the data that it has read.
     read: Option<Data>,
     migrates: bool,
-    /// Its node knew this revision at its start.
-    revision: u64,
+    may_hand_back: bool,
     has_listened: bool,
 }
 
 impl Program {
-    pub(super) fn new(mode: Mode, migrates: bool, revision: u64) -> Program {
+    pub(super) fn new(mode: Mode, launch: Option<Launch>) -> Program {
         Program {
             mode,
             progress: Progress::Starting,
             is_set_up: false,
             read: None,
-            migrates,
-            revision,
+            migrates: launch.is_some_and(|launch| !launch.skips_migration),
+            may_hand_back: launch.is_some_and(|launch| launch.may_hand_back),
             has_listened: false,
         }
     }
@@ -103,25 +111,6 @@ impl World {
         Mode::Alone(releases.open.as_ref().map_or(0, |open| open.record.no))
     }
 
-    /// Lets guarded programs write, unless they have read older data. Returns whether it did.
-    pub(super) fn open_trial(&mut self, me: usize) -> bool {
-        let (data, mode) = (self.data(me), self.alone(me));
-        let program = self.nodes[me].life.program.as_mut().unwrap();
-        if program.read != Some(data) && !is_on(Mutant::StaleReadKept) {
-            return false;
-        }
-        program.mode = mode;
-        if program.progress == Progress::WantsToWrite {
-            program.progress = Progress::Starting;
-        }
-        let program = program.clone();
-        if program.migrates && !program.is_set_up {
-            self.check_migration(me, &program, false);
-        }
-        self.prove(me, &program);
-        true
-    }
-
     /// Notes in the proof how far the programs are.
     fn prove(&mut self, me: usize, program: &Program) {
         if matches!(program.mode, Mode::Alone(_)) && program.is_set_up {
@@ -149,7 +138,7 @@ impl World {
             ledger.change_own(|own| (own.is_booting, own.is_silent) = (false, false));
         }
         match program.progress {
-            Progress::Failed(_) if program.mode != Mode::Plain => {}
+            Progress::Failed(_) | Progress::Unchanged if program.mode != Mode::Plain => {}
             _ if !program.is_set_up => {
                 self.migrate(me, &mut program);
                 self.prove(me, &program);
@@ -171,17 +160,25 @@ impl World {
     fn migrate(&mut self, me: usize, program: &mut Program) {
         let release = self.nodes[me].release;
         let Some(mut data) = program.read else {
+            let data = self.data(me);
             let runs = program.migrates && self.has_migration(release);
-            program.is_set_up = !runs || self.has_schema_of(self.data(me), release);
+            let finds_file = self.code(release) == Code::TestsForFile && data.schema[release] > 0;
+            program.is_set_up = !runs || finds_file || self.has_schema_of(data, release);
+            self.check(
+                !program.migrates || matches!(program.mode, Mode::Alone(_)),
+                "INV-DEPLOY-1: a migration starts outside its deploy",
+            );
             if runs {
-                self.check_migration(me, program, program.is_set_up);
+                self.check_migration(me, program.is_set_up);
             }
-            return program.read = Some(self.data(me));
+            let is_unchanged = self.nodes[me].volume.proof.is_unchanged(&self.states(me));
+            if program.is_set_up && program.migrates && program.may_hand_back && is_unchanged {
+                program.progress = Progress::Unchanged;
+            }
+            return program.read = Some(data);
         };
         let fails = self.code(release) == Code::FailsHalfWay && data.schema[release] > 0;
-        if program.mode == Mode::Guarded {
-            program.progress = Progress::WantsToWrite;
-        } else if fails || self.primary() != Some(me) {
+        if fails || self.primary() != Some(me) {
             program.progress = Progress::Failed("the migration fails".to_owned());
             self.step(me, format_args!("its migration fails"));
         } else {
@@ -198,17 +195,16 @@ impl World {
         }
     }
 
-    /// Checks that a migration which begins, or which may write now, has a reason.
-    fn check_migration(&mut self, me: usize, program: &Program, has_no_work: bool) {
+    /// Checks that a migration which begins has a reason.
+    fn check_migration(&mut self, me: usize, has_no_work: bool) {
         let (release, records) = (self.nodes[me].release, &self.raft.releases.records);
         let has_trouble = (records.iter()).any(|record| {
             record.is_stopgap || matches!(record.outcome, Outcome::Unfinished | Outcome::Restored)
         });
         let served = &self.visitors.served;
         let is_older = served.contains(&release) && served.last() != Some(&release);
-        // A node may not have heard yet that another one has done the work.
-        let is_informed = *self.nodes[me].ledger.releases() == *self.raft.releases
-            && (program.mode != Mode::Guarded || program.revision == self.raft.releases.revision);
+        // A node may have lost its role, and not have heard that another one has done the work.
+        let is_informed = *self.nodes[me].ledger.releases() == *self.raft.releases;
         let is_ordered_again = self.story.has_repeats || self.platform.is_forced[release];
         let may_repeat = has_trouble || is_ordered_again || !is_informed;
         self.check(
@@ -230,9 +226,8 @@ impl World {
             }
             match program.mode {
                 Mode::Guarded if self.rng.random() => {
-                    return program.progress = Progress::WantsToWrite;
+                    return program.progress = Progress::Failed("it writes".to_owned());
                 }
-                Mode::Guarded if program.progress == Progress::WantsToWrite => return,
                 Mode::Alone(_) if self.is_alone(me, program) && self.rng.random_ratio(1, 3) => {
                     let row = self.commits.len();
                     self.commit(
@@ -253,7 +248,7 @@ impl World {
         {
             return;
         }
-        let answers = matches!(code, Code::Plain | Code::Migrates);
+        let answers = code.is_sound();
         self.visitors.has_answered[release] |= answers;
         program.progress = match answers || is_on(Mutant::AnswerNotAwaited) {
             true => Progress::Answers,

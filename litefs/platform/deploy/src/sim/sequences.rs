@@ -5,9 +5,11 @@
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-use super::programs::Code::{Answers500, Broken, Crashes, FailsHalfWay, Migrates, Plain};
+use super::programs::Code::{
+    Answers500, Broken, Crashes, FailsHalfWay, Migrates, Plain, TestsForFile,
+};
 use super::programs::{BAD_SETTINGS, IDS};
-use super::stories::Act::{Deploy, Force, Import, Mend, Pass, Replace, Stop, Wake};
+use super::stories::Act::{Deploy, Force, Import, Mend, Pass, Replace, Sleep, Stop, Wake};
 use super::stories::{Story, story};
 
 pub(super) fn draw(seed: u64) -> &'static Story {
@@ -16,7 +18,7 @@ pub(super) fn draw(seed: u64) -> &'static Story {
         Plain,
         Broken,
         Migrates,
-        Migrates,
+        TestsForFile,
         FailsHalfWay,
         Crashes,
         Answers500,
@@ -32,7 +34,7 @@ pub(super) fn draw(seed: u64) -> &'static Story {
             rng.random_range(0..node_count),
         );
         let (is_sound, pause) = (
-            is_mended || matches!(codes[release], Plain | Migrates),
+            is_mended || codes[release].is_sound(),
             Pass(rng.random_range(0..40)),
         );
         settings += u32::from(rng.random_ratio(1, 4));
@@ -40,7 +42,7 @@ pub(super) fn draw(seed: u64) -> &'static Story {
         // The operator accepts that a rollback meets a newer schema, and an import an older one.
         acts.extend((release < newest).then_some(Force(release)));
         newest = newest.max(release);
-        match rng.random_range(0..8) {
+        match rng.random_range(0..10) {
             0 | 1 => acts.extend([Replace(node, release), pause]),
             2 if is_sound => acts.extend([deploy, Deploy(release, BAD_SETTINGS, node), deploy]),
             3 if is_sound => acts.extend([deploy, Force(release), Import, deploy]),
@@ -49,10 +51,20 @@ pub(super) fn draw(seed: u64) -> &'static Story {
                 is_mended = true;
                 acts.push(Mend);
             }
+            // A secret is staged, and a visitor wakes a node.
+            6 if is_sound && node_count > 1 => {
+                settings += 1;
+                acts.extend([deploy, Sleep(node, settings), pause, Wake(node), pause]);
+            }
+            // More deploys than the history has records. Each has another change.
+            7 if is_sound && rng.random_ratio(1, 4) => {
+                acts.extend((1..=40).map(|no| Deploy(release, settings + 1000 * no * no, node)));
+                settings += 1000 * 40 * 40;
+            }
             _ => acts.push(deploy),
         }
     }
-    let sound = (0..IDS.len()).filter(|at| is_mended || matches!(codes[*at], Plain | Migrates));
+    let sound = (0..IDS.len()).filter(|at| is_mended || codes[*at].is_sound());
     let sound = Vec::from_iter(sound);
     let winner = sound[rng.random_range(0..sound.len())];
     acts.extend((winner < newest).then_some(Force(winner)));

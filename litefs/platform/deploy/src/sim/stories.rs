@@ -13,7 +13,7 @@ use crate::history::Outcome;
 use crate::serving::Stage;
 use Act::{
     Await, AwaitCommits, AwaitWrite, Deploy, Destroy, Force, Import, Mend, Order, Pass, Replace,
-    Restore, Roll, Stop, Together, Wake,
+    Restore, Roll, Sleep, Stop, Together, Wake,
 };
 use Stage::{Current, Failed, Forwarding};
 
@@ -46,6 +46,8 @@ pub(super) enum Act {
     Deploy(usize, u32, usize),
     /// Replaces the data by that from before the migration of the current release.
     Import,
+    /// Stops a node as asleep. The number is that of the settings with which it will wake.
+    Sleep(usize, u32),
     Wake(usize),
     /// Waits so many ticks.
     Pass(u64),
@@ -101,6 +103,8 @@ pub(super) const STORIES: &[Story] = &[
     Story { codes: [Migrates; 3], ..story("first deploy", Migrates, &[], 0) },
     story("no migration", Plain, GOOD, 1),
     story("migration", Migrates, GOOD, 1),
+    story("migration that tests for a file", Code::TestsForFile, GOOD, 1),
+    story("all at once, and nothing to migrate", Plain, &[Together(1)], 1),
     story("fails half way", FailsHalfWay, STUCK, 0),
     story("crashes", Crashes, STUCK, 0),
     story("answers 500", Answers500, TAKEN_BACK, 0),
@@ -280,6 +284,17 @@ impl World {
             Restore => return self.restore(),
             Deploy(release, settings, first) => return self.deploy(release, settings, first),
             Import => return self.import(),
+            Sleep(me, settings) => {
+                let was_at_rest = self.is_healthy(me) && self.raft.releases.open.is_none();
+                let node = &mut self.nodes[me];
+                if node.is_wanted {
+                    node.was_at_rest = was_at_rest;
+                }
+                if !self.act(Stop(me)) {
+                    return false;
+                }
+                (self.nodes[me].settings, self.nodes[me].slept_ms) = (settings, Some(NOW_MS.get()));
+            }
             Wake(me) => self.nodes[me].is_wanted = true,
             Pass(ticks) => return self.tick >= self.platform.began_at + ticks,
         }
@@ -315,7 +330,7 @@ impl World {
         let is_stranded = self.raft.releases.failures().any(|record| {
             record.outcome == Outcome::Unfinished && record.ended_ms > node.life.started_ms
         });
-        let is_sound = settings != BAD_SETTINGS && matches!(self.code(release), Plain | Migrates);
+        let is_sound = settings != BAD_SETTINGS && self.code(release).is_sound();
         self.platform.step_count += match step % 3 {
             _ if step == 3 * count => return true,
             // The sleeper may be the one node that can undo its migration, or has its release.
@@ -374,7 +389,7 @@ impl World {
 
     fn restore(&mut self) -> bool {
         let releases = self.raft.releases.clone();
-        let last = releases.last_deploy();
+        let last = releases.last_deploy(None);
         let Some(record) =
             last.filter(|it| it.release == IDS[1] && it.outcome != Outcome::Restored)
         else {

@@ -83,6 +83,10 @@ pub(super) struct Node {
     /// The platform keeps it running.
     pub(super) is_wanted: bool,
     pub(super) is_up: bool,
+    /// When it fell asleep, until it has noted its wake.
+    pub(super) slept_ms: Option<i64>,
+    /// It had the current release and no order then.
+    pub(super) was_at_rest: bool,
     down_until: u64,
     cut_until: u64,
     pub(super) life: Life,
@@ -146,6 +150,8 @@ impl World {
             settings: 0,
             is_wanted: true,
             is_up: false,
+            slept_ms: None,
+            was_at_rest: false,
             down_until: 0,
             cut_until: 0,
             life: Life::default(),

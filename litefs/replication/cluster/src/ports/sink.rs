@@ -331,8 +331,8 @@ impl Sink for StoreSink {
         self.node.role.has_new_damage.swap(false, Ordering::AcqRel)
     }
 
-    fn notice(&self, text: &str) {
-        self.ports.admission().hear(text);
+    fn notice(&self, text: &str) -> Result<(), String> {
+        self.ports.admission().hear(text)
     }
 
     fn asked_for_pages(&self) {

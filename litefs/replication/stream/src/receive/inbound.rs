@@ -65,7 +65,8 @@ impl Inbound {
                 Message::Notice(text) => {
                     let sink = self.receiver.sink.clone();
                     let taken = tokio::task::spawn_blocking(move || sink.notice(&text)).await;
-                    taken.map_err(|error| ReceiveError::Protocol(error.to_string()))?;
+                    (taken.unwrap_or_else(|panic| Err(panic.to_string())))
+                        .map_err(ReceiveError::Notice)?;
                 }
                 Message::Bye { why } => return Err(ReceiveError::Closed(why)),
                 Message::Epochs(table) if usize::from(stream) > self.streams.len() => {

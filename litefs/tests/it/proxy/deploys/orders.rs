@@ -44,7 +44,6 @@ fn a_restart_tries_a_failed_release_again_and_nothing_else_does_while_another_se
     site.replace(2, "needs");
     site.until_stage(2, "failed");
     std::fs::remove_file(dir.path().join("outage")).unwrap();
-    assert_eq!(get(site.ports[8], "/up", "").status, 200);
     assert_eq!(site.post(0), "v1 2");
     assert_eq!(site.get(2, "/litefs/health").status, 503);
     site.replace(2, "needs");

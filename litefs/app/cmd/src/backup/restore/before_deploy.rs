@@ -117,8 +117,12 @@ fn doubt(status: &Status, record: &Record) -> Option<String> {
     }
     // Changes that remain are those of a bad deploy, until a release serves.
     let is_good = record.outcome == Outcome::Served;
-    let mut later = newest_first(status.releases.as_ref()?).filter(|other| other.no > record.no);
-    if let Some(later) = later.find(|other| is_good || other.why.is_empty()) {
+    let is_repetition = |other: &Record| {
+        other.release == record.release && other.has_served() && !other.has_migrated
+    };
+    let mut later = newest_first(status.releases.as_ref()?)
+        .filter(|other| other.no > record.no && !is_repetition(other));
+    if let Some(later) = later.find(|other| is_good || other.has_served()) {
         let (release, outcome) = (plain(&later.release), show_outcome(later));
         return Some(format!(
             "that is an earlier deploy. The one of release {release} came after it ({outcome})"
@@ -138,15 +142,7 @@ fn doubt(status: &Status, record: &Record) -> Option<String> {
 
 /// Returns the last deploy whose release may have written, or the last one of a named release.
 fn choose<'a>(all: &'a Releases, release: Option<&str>) -> Option<&'a Record> {
-    let has_written = |record: &&Record| {
-        !record.is_rollback && !matches!(record.outcome, Outcome::Failed | Outcome::Interrupted)
-    };
-    let last = match release {
-        None => all.last_deploy()?,
-        Some(release) => {
-            (newest_first(all).filter(has_written)).find(|record| record.release == release)?
-        }
-    };
+    let last = all.last_deploy(release)?;
     // Each try of a release that keeps failing may have left changes.
     let mut rows = failures(all).into_iter();
     let row = rows.find(|failure| failure.tries.contains(&last));

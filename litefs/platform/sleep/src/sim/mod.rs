@@ -1,15 +1,22 @@
-//! A simulation of [`step`] and [`delay`] on one to six machines, with visitors, kills and lost
-//! wakes. One seed decides everything.
+//! Runs the shipped decisions and the shipped way to sleep on one to six machines, with visitors,
+//! kills and lost wakes. One seed decides everything.
 //!
 //! | a run fails as | unless |
 //! |---|---|
 //! | `Unserved` | each visitor's machine has a primary within `Sleep::PATIENCE` |
 //! | `Awake` | all machines have ended some time after the last visitor |
 //! | `Alone` | a voter ends only with all others, when no other node runs and none had a client |
+//! | `Resting` | the workers run again soon after a client has come to a voter |
+//! | `Hidden` | a node with a problem stays awake |
 //!
 //! Elections and votes are models. `litefs_protocol::sim` checks that a sleep loses no commit.
 
+mod host;
+
+use std::cell::RefCell;
 use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::task::{Context, Waker};
 use std::time::Duration;
 
 use litefs_config::Sleep;
@@ -17,7 +24,8 @@ use litefs_testkit::seeds;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use crate::decide::{Place, Situation, Step, delay, step};
+use crate::decide::{Place, Situation, Step, step};
+use crate::ending::Ending;
 
 const TICK: Duration = Duration::from_millis(250);
 const AFTER: Duration = Duration::from_secs(20);
@@ -29,14 +37,29 @@ const VISITED: Duration = Duration::from_secs(1500);
 const LOST: Duration = Duration::from_secs(90);
 const LOST_WAKE_SHARE: f64 = 0.3;
 
-/// Changes a decision, to show that the checks notice.
-type Mutant = fn(&Situation, Step) -> Step;
+/// Workers rest no longer than this after a client has come.
+const RESUMED: Duration = Duration::from_secs(2);
+
+// The rules that a test switches off.
+litefs_mutation::mutants! {
+    /// Voters neither end nor wake others.
+    NothingDone,
+    VoterEndsAlone,
+    /// A node wakes only the voters of its note.
+    OnlyVotersWoken,
+    CloseLost,
+    /// A preparation goes on although a client has come.
+    ClientIgnored,
+    ProblemIgnored,
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Failure {
     Unserved,
     Awake,
     Alone,
+    Resting,
+    Hidden,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -59,6 +82,12 @@ struct Node {
     waiting_at: Option<Duration>,
     /// The voters in its note, which go out of date while it sleeps.
     known: BTreeSet<usize>,
+    /// It has a problem of its own until then.
+    mended_at: Duration,
+    /// That of its present run.
+    ending: Rc<Ending>,
+    /// Each clone keeps its workers from running.
+    rests: Rc<()>,
 }
 
 #[derive(Debug, Default)]
@@ -75,6 +104,8 @@ struct World {
     nodes: Vec<Node>,
     voters: BTreeSet<usize>,
     primary: Option<usize>,
+    epoch: u64,
+    failure: Option<Failure>,
     /// Since when a majority has lacked a primary, or the primary a voter.
     lacking_at: Option<Duration>,
     /// No kill comes before this time, so that one machine at most is lost.
@@ -91,12 +122,19 @@ impl World {
             known: voters.clone(),
             ..Node::default()
         };
+        let mut nodes = vec![node; count];
+        if count > voters.len() && rng.random_bool(0.3) {
+            // All voters of its note were destroyed while it slept.
+            nodes[count - 1].known.clear();
+        }
         World {
             rng,
             now: Duration::ZERO,
-            nodes: vec![node; count],
+            nodes,
             voters,
             primary: None,
+            epoch: 0,
+            failure: None,
             lacking_at: None,
             calm_until: Duration::ZERO,
             counts: Counts::default(),
@@ -111,6 +149,14 @@ impl World {
 
     fn running(&self) -> BTreeSet<usize> {
         self.those(|state| state == State::Running)
+    }
+
+    fn is_awake(&self, id: usize) -> bool {
+        self.nodes[id].state == State::Running && self.nodes[id].ending.is_awake()
+    }
+
+    fn check(&mut self, holds: bool, otherwise: Failure) {
+        self.failure = self.failure.or((!holds).then_some(otherwise));
     }
 
     /// Returns the sleepers that could be a voter which the primary lacks.
@@ -133,6 +179,8 @@ impl World {
         // Visitors come about as often as the cluster could fall asleep.
         if self.rng.random_bool(0.006) && !is_lost {
             self.nodes[id].waiting_at.get_or_insert(self.now);
+        } else if self.rng.random_bool(0.0005) && self.is_awake(id) {
+            self.nodes[id].mended_at = (self.now + 3 * AFTER).min(VISITED);
         } else if self.rng.random_bool(0.004)
             && state == State::Running
             && self.now > self.calm_until
@@ -163,17 +211,16 @@ impl World {
         }
         if self.primary.is_none() {
             (self.primary, self.lacking_at) = (present.first().copied(), None);
-        } else if let Some(guest) = (&running - &present).first() {
+            self.epoch += 1;
+        } else if let Some(guest) = (&running - &present).iter().find(|id| self.is_awake(**id)) {
             self.voters = &present | &BTreeSet::from([*guest]);
             self.counts.moved_votes += 1;
         }
     }
 
-    fn serve(&mut self, id: usize) -> Result<(), Failure> {
+    fn serve(&mut self, id: usize) {
         if let Some(at) = self.nodes[id].waiting_at {
-            if self.now > at + Sleep::PATIENCE {
-                return Err(Failure::Unserved);
-            }
+            self.check(self.now <= at + Sleep::PATIENCE, Failure::Unserved);
             self.boot(id);
             self.nodes[id].visited_at = self.now;
         }
@@ -182,17 +229,31 @@ impl World {
             State::Booting(until) if until <= now => {
                 (node.state, node.has_primary) = (State::Running, None);
                 (node.steady_at, node.visited_at) = (now, now);
+                (node.ending, node.rests) = Default::default();
             }
             State::Running if node.has_primary.unwrap_or(false) != has_primary => {
                 (node.has_primary, node.steady_at) = (Some(has_primary), now);
             }
-            State::Running if has_primary => {
+            State::Running if has_primary && node.ending.is_awake() => {
                 node.known.clone_from(&self.voters);
                 self.counts.served += u64::from(node.waiting_at.take().is_some());
             }
             _ => {}
         }
-        Ok(())
+    }
+
+    fn check_workers(&mut self, id: usize) {
+        let has_client = |voter: &usize| {
+            let idle_for = self.now.saturating_sub(self.nodes[*voter].visited_at);
+            self.is_awake(*voter) && (RESUMED..AFTER).contains(&idle_for)
+        };
+        let rests = self.primary == Some(id)
+            && self.is_awake(id)
+            && Rc::strong_count(&self.nodes[id].rests) > 1;
+        self.check(
+            !(rests && self.voters.iter().any(has_client)),
+            Failure::Resting,
+        );
     }
 
     fn situation(&self, id: usize) -> Situation {
@@ -219,16 +280,9 @@ impl World {
         }
     }
 
-    fn act(&mut self, id: usize, mutant: Mutant) -> Result<(), Failure> {
-        let (situation, running) = (self.situation(id), self.running());
-        let agrees = |id: &usize| running.contains(id) && delay(&self.situation(*id)).is_zero();
-        let woken = match mutant(&situation, step(&situation)) {
-            Step::Sleep => return self.end(&BTreeSet::from([id])),
-            Step::SleepTogether if self.voters.iter().all(agrees) => {
-                self.counts.full_sleeps += 1;
-                return self.end(&self.voters.clone());
-            }
-            Step::Stay | Step::SleepTogether => Vec::new(),
+    fn wake_others(&mut self, id: usize) {
+        let woken = match step(&self.situation(id)) {
+            Step::Stay | Step::Sleep | Step::SleepTogether => Vec::new(),
             Step::WakeVoters => Vec::from_iter(self.nodes[id].known.clone()),
             Step::WakeAll => Vec::from_iter(0..self.nodes.len()),
             Step::WakeCandidate(turn) => {
@@ -241,47 +295,55 @@ impl World {
                 self.boot(other);
             }
         }
-        Ok(())
-    }
-
-    fn end(&mut self, ids: &BTreeSet<usize>) -> Result<(), Failure> {
-        let is_idle = |id: &usize| self.nodes[*id].visited_at + AFTER <= self.now;
-        let is_together = *ids == self.voters && *ids == self.running() && ids.iter().all(is_idle);
-        if !ids.is_disjoint(&self.voters) && !is_together {
-            return Err(Failure::Alone);
-        }
-        for id in ids {
-            self.nodes[*id].state = State::Asleep;
-        }
-        Ok(())
     }
 }
 
-fn run(seed: u64, mutant: Mutant) -> Result<Counts, (u64, Failure)> {
-    let mut world = World::new(seed);
+fn run(seed: u64, mutants: &[Mutant]) -> Result<Counts, (u64, Failure)> {
+    litefs_mutation::set(mutants);
+    let shared = Rc::new(RefCell::new(World::new(seed)));
+    let mut lives = Vec::from_iter(shared.borrow().nodes.iter().map(|_| None));
     // A lost machine returns and wakes the others. The guests then end, and then the voters.
-    while world.now < VISITED + LOST + Sleep::PATIENCE + 2 * AFTER {
+    while shared.borrow().now < VISITED + LOST + Sleep::PATIENCE + 5 * AFTER {
+        let mut world = shared.borrow_mut();
         world.now += TICK;
         if world.now < VISITED {
             world.disturb();
         }
         world.elect();
-        ((0..world.nodes.len()).try_for_each(|id| world.serve(id))).map_err(|it| (seed, it))?;
-        for id in 0..world.nodes.len() {
-            if world.nodes[id].state == State::Running {
-                world.act(id, mutant).map_err(|it| (seed, it))?;
+        drop(world);
+        for (id, life) in lives.iter_mut().enumerate() {
+            life.take_if(|_| shared.borrow().nodes[id].state != State::Running);
+            shared.borrow_mut().serve(id);
+            if shared.borrow().nodes[id].state == State::Running {
+                let life = life.get_or_insert_with(|| Box::pin(host::live(shared.clone(), id)));
+                if life
+                    .as_mut()
+                    .poll(&mut Context::from_waker(Waker::noop()))
+                    .is_ready()
+                {
+                    shared.borrow_mut().nodes[id].state = State::Asleep;
+                }
+            }
+            let mut world = shared.borrow_mut();
+            if world.is_awake(id) {
+                world.check_workers(id);
+                world.wake_others(id);
             }
         }
+        if let Some(failure) = shared.borrow().failure {
+            return Err((seed, failure));
+        }
     }
-    match world.those(|state| state != State::Asleep).is_empty() {
-        true => Ok(world.counts),
+    let mut world = shared.borrow_mut();
+    match (world.those(|state| state != State::Asleep)).is_empty() {
+        true => Ok(std::mem::take(&mut world.counts)),
         false => Err((seed, Failure::Awake)),
     }
 }
 
 #[test]
 fn visitors_are_served_an_idle_cluster_ends_and_no_voter_sleeps_alone() {
-    let all = seeds::run(seeds::choose(200, 5000), |seed| run(seed, |_, step| step)).unwrap();
+    let all = seeds::run(seeds::choose(200, 5000), |seed| run(seed, &[])).unwrap();
     let sum = |of: fn(&Counts) -> u64| all.iter().map(of).sum::<u64>();
     let sums = [
         ("visitors", sum(|it| it.served)),
@@ -293,30 +355,17 @@ fn visitors_are_served_an_idle_cluster_ends_and_no_voter_sleeps_alone() {
     assert!(sums.iter().all(|(_, sum)| *sum > 0), "{sums:?}");
 }
 
-fn failure(mutant: Mutant) -> Option<Failure> {
-    let found = seeds::run(0..200, |seed| run(seed, mutant)).err();
-    found.map(|(_, failure)| failure)
-}
-
 #[test]
-fn without_rule_2_the_voters_never_end_or_one_ends_alone() {
-    let stays: Mutant = |_, step| match step {
-        Step::SleepTogether => Step::Stay,
-        _ => step,
-    };
-    assert_eq!(failure(stays), Some(Failure::Awake));
-    let ends_as_a_guest: Mutant = |situation, step| match situation.place {
-        Place::Voter if delay(situation).is_zero() => Step::Sleep,
-        _ => step,
-    };
-    assert_eq!(failure(ends_as_a_guest), Some(Failure::Alone));
-}
-
-#[test]
-fn without_rule_3_a_visitor_waits_in_vain() {
-    let wakes_none: Mutant = |_, step| match step {
-        Step::WakeVoters | Step::WakeAll => Step::Stay,
-        _ => step,
-    };
-    assert_eq!(failure(wakes_none), Some(Failure::Unserved));
+fn each_rule_that_is_switched_off_is_noticed() {
+    for (mutant, wanted) in [
+        (Mutant::NothingDone, Failure::Awake),
+        (Mutant::VoterEndsAlone, Failure::Alone),
+        (Mutant::OnlyVotersWoken, Failure::Unserved),
+        (Mutant::CloseLost, Failure::Alone),
+        (Mutant::ClientIgnored, Failure::Resting),
+        (Mutant::ProblemIgnored, Failure::Hidden),
+    ] {
+        let mut failures = (0..200).filter_map(|seed| run(seed, &[mutant]).err());
+        assert!(failures.any(|(_, failure)| failure == wanted), "{mutant:?}");
+    }
 }
