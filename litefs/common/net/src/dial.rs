@@ -17,7 +17,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tower_service::Service;
 
-use super::{Stream, Tcp, local};
+use super::{Stream, Tcp, local, unless_mirrored};
 use litefs_security::{Security, Session, server_name};
 
 /// How long a node may leave bytes unacknowledged on a connection that is kept.
@@ -207,14 +207,14 @@ impl Connector {
         }
         let connecting = connector.call(uri.clone());
         let connected = in_time(self.patience, connecting).await?;
-        let connected = connected.map(|io| io.into_inner().into());
-        connected.map_err(|error| {
+        let connected = connected.map_err(|error| {
             match error.source().and_then(|e| e.downcast_ref::<io::Error>()) {
                 Some(cause) if cause.kind() == io::ErrorKind::TimedOut => cause.kind().into(),
                 Some(cause) => io::Error::new(cause.kind(), cause.to_string()),
                 None => io::Error::other(error),
             }
-        })
+        })?;
+        Ok(unless_mirrored(connected.into_inner())?.into())
     }
 
     async fn shake_hands(

@@ -10,7 +10,6 @@ use std::time::Duration;
 use hyper::header::{self, HeaderValue};
 use hyper::{Request, Uri};
 use hyper_util::rt::TokioIo;
-use tokio::net::TcpStream;
 
 use super::hosts::{Host, Origin};
 use super::program::MAX_HEADERS;
@@ -79,6 +78,12 @@ pub(super) fn may_refuse(status: u16) -> bool {
 
 pub(super) fn is_success(status: u16) -> bool {
     (200..300).contains(&status)
+}
+
+/// Connects to the program, if it listens.
+pub(super) async fn connect(config: &config::Proxy) -> Option<tokio::net::TcpStream> {
+    let tcp = tokio::net::TcpStream::connect(config.target.authority().as_str()).await;
+    tcp.and_then(litefs_net::unless_mirrored).ok()
 }
 
 /// The page of the check.
@@ -183,7 +188,7 @@ impl<'a> Page<'a> {
 
     /// Returns the status of one request, and the address that it redirects to.
     async fn get(self, origin: &Origin, path: &str) -> Option<(u16, Option<HeaderValue>)> {
-        let tcp = TcpStream::connect(self.config.target.authority().as_str()).await;
+        let tcp = connect(self.config).await;
         let request = Request::get(path)
             .header(header::HOST, &origin.host)
             .header(header::USER_AGENT, "litefs-check")
@@ -194,7 +199,7 @@ impl<'a> Page<'a> {
             let client = forwarded::Client::new(IpAddr::from(Ipv4Addr::LOCALHOST));
             forwarded::add_client(request.headers_mut(), &client);
         }
-        let shaken = links::http1(MAX_HEADERS).handshake(TokioIo::new(tcp.ok()?));
+        let shaken = links::http1(MAX_HEADERS).handshake(TokioIo::new(tcp?));
         let (mut sender, connection) = shaken.await.ok()?;
         tokio::spawn(connection);
         let (mut head, body) = sender.send_request(request).await.ok()?.into_parts();

@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 
 use hyper::header::{self, HeaderValue};
 use hyper::{HeaderMap, Response, StatusCode};
-use tokio::net::TcpStream;
 
 use super::answer::Answer;
 use super::body::AnswerBody;
@@ -231,7 +230,7 @@ impl Check<'_> {
             && !self.node.health.condition().has_unproven_program();
         let asking = async {
             match is_proven || self.node.health.service() != Service::All {
-                true => self.connect().await.map(|_| 200),
+                true => crate::check::connect(self.config).await.map(|_| 200),
                 false => self.ask().await,
             }
         };
@@ -245,16 +244,10 @@ impl Check<'_> {
         last.insert((Instant::now(), fault)).1.clone()
     }
 
-    async fn connect(&self) -> Option<TcpStream> {
-        TcpStream::connect(self.config.target.authority().as_str())
-            .await
-            .ok()
-    }
-
     /// See [`Front::probe`](crate::Front::probe).
     pub(super) async fn ask(&self) -> Option<u16> {
         let Some(page) = Page::of(self.config) else {
-            return self.connect().await.map(|_| 200);
+            return crate::check::connect(self.config).await.map(|_| 200);
         };
         let mut status = page.glance().await?;
         self.health.hosts.note_glance(status);
@@ -270,7 +263,9 @@ impl Check<'_> {
     /// See [`Front::check`](crate::Front::check).
     pub(super) async fn judge(&self) -> Option<Checked> {
         let Some(page) = Page::of(self.config) else {
-            return self.connect().await.map(|_| Checked::of(200));
+            return crate::check::connect(self.config)
+                .await
+                .map(|_| Checked::of(200));
         };
         let checked = page.judge(&self.health.hosts.all()).await?;
         self.health.hosts.note_verdict(&checked);

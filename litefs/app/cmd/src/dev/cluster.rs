@@ -13,7 +13,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, BufRead as _};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -820,7 +820,7 @@ impl Node {
     }
 
     pub(super) fn has_listening_program(&self) -> bool {
-        TcpStream::connect(("localhost", self.ports.program)).is_ok()
+        super::ports::connect(self.ports.program).is_some()
     }
 
     pub(super) fn asked_ports(&self) -> Vec<calls::Asked> {

@@ -137,8 +137,10 @@ fn choose(asked: &[Asked], answers: &BTreeMap<u16, Answer>, quiet: Duration) -> 
     .then_some(best.port)
 }
 
-fn connect(port: u16) -> Option<TcpStream> {
-    TcpStream::connect(("localhost", port)).ok()
+pub(super) fn connect(port: u16) -> Option<TcpStream> {
+    TcpStream::connect(("localhost", port))
+        .and_then(litefs_net::unless_mirrored)
+        .ok()
 }
 
 fn ask(mut stream: TcpStream) -> Answer {

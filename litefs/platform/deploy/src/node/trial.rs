@@ -178,7 +178,9 @@ impl Trial {
     }
 
     fn listens(&self) -> bool {
-        TcpStream::connect(&self.rules.target).is_ok()
+        TcpStream::connect(&self.rules.target)
+            .and_then(litefs_net::unless_mirrored)
+            .is_ok()
     }
 
     fn is_alone(&self) -> bool {

@@ -5,7 +5,6 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use hyper::{Method, StatusCode, header};
-use tokio::net::TcpStream;
 
 use super::{Current, ProgramObservations, Proxy, RETRY};
 use crate::answer::{Answer, body_lost, still_starting};
@@ -38,11 +37,10 @@ impl Proxy {
     /// still be loading.
     pub(crate) async fn until_serving(&self) {
         let (before, began) = (self.requests.read().served_count, Instant::now());
-        let target = self.config.target.authority().as_str();
         loop {
             let now = self.requests.read();
             if now.served_count > before
-                || now.running_count == 0 && TcpStream::connect(target).await.is_ok()
+                || now.running_count == 0 && crate::check::connect(&self.config).await.is_some()
             {
                 return;
             }
