@@ -308,10 +308,13 @@ impl Desk {
         }
     }
 
-    /// Returns a problem that only this node can tell of. It asks no other node.
-    pub(crate) fn own_problem(&self) -> Option<String> {
+    /// Returns a problem that only this node can tell of.
+    pub(crate) async fn own_problem(&self) -> Option<String> {
+        let find = |status: &Status| doctor::problems::first_of_node(status, &self.me.id);
         let own = self.own_status(Detail::Databases, None);
-        doctor::problems::first_of_nodes(&put_together(own, Vec::new(), clock::wall_ms()))
+        find(&put_together(own, Vec::new(), clock::wall_ms()))?;
+        // A file outside the mount is no problem if all nodes have written it alike.
+        find(&self.gather(Detail::Databases, None).await)
     }
 
     /// Asks all nodes, for the picked databases or for all.

@@ -128,8 +128,11 @@ impl<C: Cluster, P: Programs, D: Data> Driver<'_, C, P, D> {
             self.arrival = woken.unwrap_or_else(|| {
                 Arrival::after(saved, release, setup.digest, &all, setup.started_ms)
             });
+            if self.arrival.unchanged == Some((all.revision, setup.digest)) {
+                self.passed = Passed::Migration;
+            }
             self.data.store_arrival(&self.arrival).await;
-            self.is_informed = true;
+            (self.seen, self.is_informed) = (all, true);
         }
         let command = ledger.own().commanded;
         if self.is_informed && std::mem::replace(&mut self.commanded, command) != command {
@@ -164,10 +167,10 @@ impl<C: Cluster, P: Programs, D: Data> Driver<'_, C, P, D> {
         }
         // The workers of an old release must not meet a newer schema.
         (self.programs).set_outdated(!self.is_on_trial() && self.is_outdated(&releases));
+        let before = self.arrival.clone();
         self.follow_trial(&releases);
         let now_ms = i64::try_from(self.cluster.uptime().as_millis()).unwrap_or(i64::MAX);
         self.vacancy.hear(&releases, ledger.site(), now_ms);
-        let before = self.arrival.clone();
         self.arrival.follow(&releases, &mut self.vacancy);
         if self.arrival.try_revision != before.try_revision {
             tracing::warn!("no release serves, so this node tries its failed one again");
@@ -198,6 +201,7 @@ impl<C: Cluster, P: Programs, D: Data> Driver<'_, C, P, D> {
             self.passed = Passed::Nothing;
         } else if releases.open.is_none() && before.open.as_ref().is_some_and(is_own) {
             self.passed = self.passed.max(Passed::Migration);
+            self.arrival.unchanged = Some((releases.revision, self.arrival.digest));
         }
     }
 

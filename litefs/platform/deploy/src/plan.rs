@@ -57,6 +57,9 @@ pub(crate) struct Arrival {
     pub(crate) against: Option<u64>,
     /// The current release that the node has left for this one, with the digest of that time.
     pub(crate) left: Option<(String, u32)>,
+    /// The revision at which its migration had changed nothing, with the digest of that time. A
+    /// server that takes its machine down must not move the role at each restart.
+    pub(crate) unchanged: Option<(u64, Option<u32>)>,
 }
 
 /// The state of a node's order.

@@ -183,8 +183,8 @@ pub(crate) fn next(facts: &Facts<'_>) -> Step {
             match (&run.progress, is.primary) {
                 (Progress::Answers, true) => facts.end(facts.record(Outcome::Served)),
                 (Progress::Answers, false) => Step::TakeRole,
-                (_, false) => Step::Wait,
-                (_, true) => Step::Stop,
+                (Progress::Starting, false) => Step::Wait,
+                _ => Step::Stop,
             }
         }
         (_, Some(_)) => Step::Stop,

@@ -152,7 +152,7 @@ checks! {
     UNFINISHED_DEPLOY "unfinished-deploy" Danger
         "The data may be half migrated, so no release may write to it.";
     HELD_WRITES "held-writes" Danger
-        "Visitors' writes wait, and get 503 after 30 seconds.";
+        "Visitors' writes wait, and get 503 after 55 seconds.";
     BLIND_CHECK "check-shows-no-page" Warning
         "A release whose pages all fail may pass this check, and then reaches every node.";
     FAILED_RELEASE "failed-release" Danger

@@ -132,9 +132,11 @@ pub(crate) fn problems(status: &Status) -> Vec<Found<'_>> {
 }
 
 /// Returns the text of the first problem that a node reports of itself, and that is no note.
-pub fn first_of_nodes(status: &Status) -> Option<String> {
-    let mut found = of_nodes(status).into_iter();
-    Some(found.find(|one| one.state != State::Healthy)?.text())
+pub fn first_of_node(status: &Status, id: &str) -> Option<String> {
+    let is_own = |found: &Found<'_>| {
+        found.state != State::Healthy && found.rows.iter().any(|row| row.node.id == id)
+    };
+    Some(of_nodes(status).into_iter().find(is_own)?.text())
 }
 
 /// Returns the problems that the nodes report of themselves.

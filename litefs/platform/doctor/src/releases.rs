@@ -148,7 +148,7 @@ fn held_writes<'a>(status: &Status, primary: &NodeRow) -> Option<Found<'a>> {
     };
     let release = open.map_or(release, |open| &open.record.release);
     let what = format!(
-        "writes wait, and are refused after 30 seconds: {node} {work} of release {release}"
+        "writes wait, and are refused after 55 seconds: {node} {work} of release {release}"
     );
     let found = Found::of(checks::HELD_WRITES, what, advice).down_if(true);
     (held >= LONG_HOLD).then(|| found.since(before(status, for_ms)))

@@ -67,7 +67,7 @@ pub trait Host {
     /// Returns the present facts.
     fn situation(&self) -> Situation;
     /// Returns whether `litefs status` names a problem that only this node can tell of.
-    fn has_problem(&self) -> bool;
+    fn has_problem(&self) -> impl Future<Output = bool>;
     /// Returns its epoch, if it is the primary.
     fn primary_epoch(&self) -> Option<u64>;
     /// Lets a time pass.
@@ -168,7 +168,7 @@ impl Ending {
                 let situation = host.situation();
                 return match decide::delay(&situation) {
                     _ if !self.is_awake() => situation.after,
-                    Duration::ZERO if must_report(host) => situation.after,
+                    Duration::ZERO if must_report(host).await => situation.after,
                     delay => delay,
                 };
             }
@@ -200,8 +200,8 @@ impl Ending {
 }
 
 /// A node that sleeps would take its warnings along.
-fn must_report(host: &impl Host) -> bool {
-    !mutated!(ProblemIgnored) && host.has_problem()
+async fn must_report(host: &impl Host) -> bool {
+    !mutated!(ProblemIgnored) && host.has_problem().await
 }
 
 async fn until_idle<H: Host>(host: &H) -> (Way, H::Rest) {
@@ -240,7 +240,7 @@ async fn prepare<H: Host>(host: &H) -> Result<(Way, H::Rest), Duration> {
 async fn agree(host: &impl Host) -> Result<Way, Duration> {
     let step = || decide::step(&host.situation());
     match (step(), host.primary_epoch()) {
-        (Step::Sleep | Step::SleepTogether, _) if must_report(host) => Err(Duration::MAX),
+        (Step::Sleep | Step::SleepTogether, _) if must_report(host).await => Err(Duration::MAX),
         (Step::Sleep, _) => Ok(Way::Alone),
         (Step::SleepTogether, Some(epoch)) => match host.tell(epoch, Word::Ask).await {
             Duration::ZERO if step() == Step::SleepTogether => Ok(Way::Leading(epoch)),

@@ -204,15 +204,7 @@ def knex_files(release: Release) -> dict[str, str]:
     return files
 
 
-def asking_knex_files(release: Release) -> dict[str, str]:
-    """Has the command of docs/develop/node.md, which takes no lock without a migration."""
-    knex = "node /node_modules/knex/bin/cli.js"
-    command = f"{knex} migrate:list | grep -q 'No Pending' || {knex} migrate:latest"
-    return knex_files(release) | {"Procfile": f"release: {command}\n"}
-
-
 APPS = {
     "django": App(django_packages, django_files),
     "knex": App(knex_packages, knex_files, True),
-    "asking-knex": App(knex_packages, asking_knex_files),
 }

@@ -42,7 +42,6 @@ CLUSTERS: dict[str, tuple[str, list[str], list[Step]]] = {
         [EVERYWHERE, "--runs-on=all"],
         [*COMMON, Steps.a_rollback, Steps.an_old_machine_wakes],
     ),
-    "asking-knex": ("asking-knex", [EVERYWHERE, "--runs-on=all"], [COMMON[0], COMMON[-1]]),
     "primary-only": ("knex", [EVERYWHERE, "--runs-on=primary"], COMMON[:1]),
     "one-machine": ("django", ["--regions=iad"], [Steps.all_get_a_new_schema_at_once]),
 }

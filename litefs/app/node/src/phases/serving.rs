@@ -120,7 +120,11 @@ fn desk(
     );
     let desk = Arc::new(desk.following(joined.target.subscribe(), joined.files(), joined.home()));
     let weak = Arc::downgrade(&desk);
-    (sleeper.own_problem).get_or_init(|| Box::new(move || weak.upgrade()?.own_problem()));
+    let find = move || {
+        let desk = weak.upgrade();
+        async move { desk?.own_problem().await }.boxed()
+    };
+    sleeper.own_problem.get_or_init(|| Box::new(find));
     desk
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{OptionFuture, join_all};
 use litefs_sleep::decide::Situation;
 use litefs_sleep::ending::{Host, Way, Word};
 use serde::{Deserialize, Serialize};
@@ -55,8 +55,10 @@ impl Host for Node<'_> {
         self.sleeper.situation(self.settings, self.elected)
     }
 
-    fn has_problem(&self) -> bool {
-        let problem = self.sleeper.own_problem.get().and_then(|find| find());
+    async fn has_problem(&self) -> bool {
+        let problem = OptionFuture::from(self.sleeper.own_problem.get().map(|find| find()))
+            .await
+            .flatten();
         if let Some(problem) = (problem.as_ref()).filter(|text| is_news("stay awake", text)) {
             tracing::warn!(
                 problem,

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use futures_util::future::BoxFuture;
 use litefs_consensus::View;
 use litefs_incident::Hours;
 use litefs_sleep::decide::{self, Place, Situation, Step};
@@ -35,7 +36,7 @@ const FILE: &str = "sleep";
 const WAKE_PAUSES: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(5)];
 
 /// Returns a problem that only this node can tell of.
-type OwnProblem = Box<dyn Fn() -> Option<String> + Send + Sync>;
+type OwnProblem = Box<dyn Fn() -> BoxFuture<'static, Option<String>> + Send + Sync>;
 
 /// Lets a node sleep. Without the section `sleep` it does nothing.
 pub(crate) struct Sleeper {

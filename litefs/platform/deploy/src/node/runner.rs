@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use litefs_base::timeouts::{DEPLOY_HOLD, RUNNING_REQUESTS};
+use litefs_base::timeouts::{LONG_HOLD, RUNNING_REQUESTS};
 use litefs_config::{Deploy, Resolved};
 use litefs_exec::Order;
 use parking_lot::Mutex;
@@ -16,10 +16,6 @@ use super::trial::{Rules, Trial};
 use crate::host::{Launch, Programs};
 use crate::ledger::Guard;
 use crate::steps::Progress;
-
-/// A server that was silent under its guard gets this long when it is alone. It probably listens on
-/// another port, and the writes that wait meanwhile must not fail.
-const SECOND_START: Duration = DEPLOY_HOLD.saturating_sub(Duration::from_secs(10));
 
 pub(super) struct Runner<'a> {
     config: &'a Resolved,
@@ -69,8 +65,10 @@ impl Programs for Runner<'_> {
             migrations: self.config.exec.iter().map(|entry| entry.migrate).collect(),
             hands_back_after: last_migration
                 .filter(|_| launch.may_hand_back && !launch.skips_migration),
-            start_timeout: match was_silent {
-                true => self.section.start_timeout.min(SECOND_START),
+            start_timeout: self.section.start_timeout,
+            // It probably listens on another port, and the writes that wait meanwhile must not fail.
+            patience: match was_silent {
+                true => self.section.start_timeout.min(LONG_HOLD),
                 false => self.section.start_timeout,
             },
             target: (self.config.proxy.iter())

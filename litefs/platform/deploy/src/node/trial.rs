@@ -70,6 +70,8 @@ pub(super) struct Rules {
     /// The last migration, if the list is to end there unless data has changed.
     pub(super) hands_back_after: Option<usize>,
     pub(super) start_timeout: Duration,
+    /// The same, or less if the server has used up that time under its guard.
+    pub(super) patience: Duration,
     pub(super) skips_migration: bool,
     /// The host and the port of the server.
     pub(super) target: String,
@@ -135,6 +137,8 @@ impl Trial {
 
     /// Returns whether all data is as it was before the open deploy. Blocks.
     fn is_unchanged(&self) -> bool {
+        // A database that was just copied into the mount.
+        self.site.roles.watcher.take_in(&self.site.ports().store);
         let deploy = self.parts.undoer.deploy();
         let has_same_pages = |id| self.parts.prover.shows(id, Proof::is_unchanged);
         !self.state.lock().has_changed_files
@@ -256,7 +260,7 @@ impl Trial {
     /// Asks the server until it answers below 500. A 502 or a 503 says that it still boots.
     #[expect(clippy::disallowed_methods, reason = "polls the program")]
     async fn judge(self: &Arc<Self>) -> Progress {
-        let (began, limit, mut error_count) = (Instant::now(), self.rules.start_timeout, 0);
+        let (began, limit, mut error_count) = (Instant::now(), self.rules.patience, 0);
         if self.rules.is_blank {
             return Progress::Answers;
         }
@@ -279,8 +283,8 @@ impl Trial {
                 Some(checked) if is_over => return failed(checked.to_string()),
                 None if is_over => {
                     return failed(format!(
-                        "the program did not answer within deploy.start-timeout ({limit:?}) at {}",
-                        self.rules.target
+                        "the program did not answer within deploy.start-timeout ({:?}) at {}",
+                        self.rules.start_timeout, self.rules.target
                     ));
                 }
                 _ if is_error => sleep(PAUSE.max(boot_pause(began.elapsed()))).await,

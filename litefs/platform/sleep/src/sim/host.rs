@@ -45,7 +45,7 @@ impl Host for Machine {
         self.0.borrow().situation(self.1)
     }
 
-    fn has_problem(&self) -> bool {
+    async fn has_problem(&self) -> bool {
         let world = self.0.borrow();
         world.nodes[self.1].mended_at > world.now
     }

@@ -118,7 +118,10 @@ fn doubt(status: &Status, record: &Record) -> Option<String> {
     // Changes that remain are those of a bad deploy, until a release serves.
     let is_good = record.outcome == Outcome::Served;
     let is_repetition = |other: &Record| {
-        other.release == record.release && other.has_served() && !other.has_migrated
+        other.release == record.release
+            && other.has_served()
+            && !other.has_migrated
+            && !other.is_rollback
     };
     let mut later = newest_first(status.releases.as_ref()?)
         .filter(|other| other.no > record.no && !is_repetition(other));
