@@ -5,7 +5,6 @@ The words of a release's name say what it does.
 
 import contextlib
 import http.server
-import os
 import sqlite3
 import sys
 import threading

@@ -40,7 +40,6 @@ class Release(NamedTuple):
 class App(NamedTuple):
     packages: Callable[[], str]  # installs them, and returns their volume
     files: Callable[[Release], dict[str, str]]
-    always_writes: bool = False  # knex sets a row as its lock, also with nothing to migrate
 
 
 DOCKERFILE = "FROM localhost/base\nWORKDIR /app\nCOPY . .\nENV DB=/app/app.db\nEXPOSE 8000\n"
@@ -206,5 +205,5 @@ def knex_files(release: Release) -> dict[str, str]:
 
 APPS = {
     "django": App(django_packages, django_files),
-    "knex": App(knex_packages, knex_files, True),
+    "knex": App(knex_packages, knex_files),
 }

@@ -11,6 +11,7 @@ import shutil
 import subprocess
 from collections.abc import Sequence
 from contextlib import closing, suppress
+from datetime import datetime
 from pathlib import Path
 from typing import Any
 
@@ -227,3 +228,14 @@ class Site(Containers):
         """Returns the name of a migration for each time that it has written."""
         logs = "".join(it.read_text(errors="replace") for it in self.logs.glob("*.log"))
         return re.findall(r"(?m)migrating (\w+)$", logs)
+
+    def idle_migration_seconds(self) -> float:
+        """Returns the time of the last migration. Its server must have booted on a replica."""
+        logs = "".join(it.read_text(errors="replace") for it in self.logs.glob("*.log"))
+        began, ended, handed_back = (
+            max(map(datetime.fromisoformat, re.findall(rf"(\S+Z) .*{words}", logs)), default=None)
+            for words in ("started program=migrate", "ended program=migrate", "changed nothing")
+        )
+        if not (began and ended and handed_back and ended <= handed_back):
+            raise Failure("the role has not gone back after a migration that changed nothing")
+        return (ended - began).total_seconds()

@@ -73,8 +73,9 @@ class Steps:
             stream.request("GET", "/stream", headers=headers)
             with stream.getresponse() as response:
                 expect(response.status in (101, 200), f"the stream got {response.status}")
-                visits, start = self.roll(self.site.release.then("plain"))
-        return self.judge(visits, WRITE_SECONDS + (start if self.site.app.always_writes else 0))
+                visits, _ = self.roll(self.site.release.then("plain"))
+        # A write waits for the command, and for the role's way there and back.
+        return self.judge(visits, 2 * WRITE_SECONDS + self.site.idle_migration_seconds())
 
     def a_rollback(self) -> str:
         visits, _ = self.roll(self.former)
