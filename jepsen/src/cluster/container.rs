@@ -107,6 +107,8 @@ impl Container {
         while self.signal_programs(libc::SIGKILL) > 0 && Instant::now() < deadline {
             std::thread::sleep(Duration::from_millis(20));
         }
+        // A killed daemon leaves its place bound, and that keeps its backing files open.
+        os::detach(&self.root.join("app/up"));
         os::detach(&self.mount());
         // After a lazy unmount, the disk's file system could outlive a power cut.
         let released = os::unmount(&self.root.join("var/lib/litefs"));
