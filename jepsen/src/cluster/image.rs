@@ -88,6 +88,9 @@ fn edit(path: &Path, settings: &Settings) -> Result<()> {
         ensure!(text.contains(fly), "the litefs.yml of `init` lacks {fly:?}");
         let own = format!("after: {after:?}\n  wake: \"http://127.0.0.1:{WAKE_PORT}/");
         text = text.replace(fly, &own);
+        // These files stand for other services. A node that reports them as state stays awake.
+        let outside = site::outside_dir(&settings.dir);
+        text += &format!("doctor: {{ignore: [\"state:{}\"]}}\n", outside.display());
     }
     if settings.options.backup_interval.is_some() {
         text += &format!("backup: {{url: \"{}\"}}\n", settings.backup_url(""));

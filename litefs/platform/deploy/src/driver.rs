@@ -433,7 +433,11 @@ impl<C: Cluster, P: Programs, D: Data> Driver<'_, C, P, D> {
             }
             Step::TakeRole => {
                 let answers = (self.run.iter()).any(|run| run.progress == Progress::Answers);
-                self.take_role(releases.open.is_none() && !answers).await?;
+                // The writes that have waited for the migration may still fill the primary's
+                // program. On a replica, each would need its own loans.
+                let awaits_writes = !answers || self.passed == Passed::Migration;
+                self.take_role(releases.open.is_none() && awaits_writes)
+                    .await?;
             }
             Step::Prepare(no) => self.turn.done = self.prepare(*no).await?,
             Step::Share => {
