@@ -268,8 +268,8 @@ impl Sleeper {
             let candidates = self.wanted_sleepers(elected).await;
             let now = self.situation(settings, elected);
             let names = match decide::step(&now) {
-                Step::WakeVoters => self.known(false),
-                Step::WakeAll => self.known(true),
+                Step::WakeVoters => self.known(elected, false),
+                Step::WakeAll => self.known(elected, true),
                 Step::WakeCandidate(turn) => {
                     let index = usize::try_from(turn).unwrap_or(0) % candidates.len().max(1);
                     Vec::from_iter(candidates.into_iter().nth(index))
@@ -300,13 +300,16 @@ impl Sleeper {
     }
 
     /// Returns the host names of the voters, or of all machines.
-    fn known(&self, is_all: bool) -> Vec<String> {
+    fn known(&self, elected: &Elected, is_all: bool) -> Vec<String> {
         let (note, sleepers) = (self.state.lock().note.clone(), self.sleepers());
         let is_new = note.voters.is_empty();
         let named = (self.config.lease.election.peers.iter()).filter_map(peers::hostname);
         let named = named.filter(|_| is_new).map(str::to_owned);
         let others = (note.standbys.into_iter()).chain(sleepers.into_iter().map(|it| it.hostname));
-        let all = note.voters.into_iter().chain(named);
+        // A node can be stopped between its first vote and its first note.
+        let of_raft = litefs_cluster::election::peers_of(&elected.election.cluster.view().voters);
+        let of_raft = of_raft.into_iter().map(|voter| voter.hostname);
+        let all = (note.voters.into_iter().chain(named)).chain(of_raft.filter(|_| is_new));
         Vec::from_iter(all.chain(others.filter(|_| is_all)))
     }
 
