@@ -183,7 +183,7 @@ impl<C: Cluster, P: Programs, D: Data> Driver<'_, C, P, D> {
         releases
     }
 
-    /// Notes how far the programs are, and what their release has got past.
+    /// Notes how far the programs are, and which steps their release need not repeat.
     fn follow_trial(&mut self, releases: &Arc<Releases>) {
         if let (Some(progress), Some(run)) = (self.programs.progress(), &mut self.run)
             && std::mem::replace(&mut run.progress, progress) != run.progress

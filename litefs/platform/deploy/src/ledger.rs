@@ -25,8 +25,8 @@ pub(crate) use admission::Guard;
 
 /// A claim ends after so long without a renewal.
 pub(crate) const CLAIM: Duration = Duration::from_secs(5);
-/// A release, and the number of the last deploy. So a claim also ends with its try. It would otherwise last
-/// until its node's next try, and a node that has had none might never get one.
+/// A release, and the number of the last deploy. So a claim also ends with its try. It would
+/// otherwise last until its node's next try, and a node that has had none might never get one.
 type Claimed = (String, u64);
 
 /// The node that has a ledger.

@@ -51,7 +51,7 @@ pub(crate) struct Run {
     pub(crate) progress: Progress,
 }
 
-/// What a release has got past, since the last deploy ended or the data was replaced.
+/// The last step that a release need not repeat. The end of a deploy or an import resets it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Passed {
     #[default]

@@ -47,7 +47,7 @@ enum Phase {
     Stopping,
 }
 
-/// What the primary says to the other voters.
+/// The primary's message to the other voters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Word {

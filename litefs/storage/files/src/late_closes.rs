@@ -20,7 +20,7 @@ use crate::writing::POLL;
 /// the CPU stands still for a period, which is 100 ms by default (`cpu.max` in cgroup-v2.rst).
 const GRACE: Duration = Duration::from_millis(250);
 
-/// The calls of one kind that the mount is serving, each by the time of its file's open. A leaf lock.
+/// The calls of one kind that are under way, each by the time of its file's open. A leaf lock.
 #[derive(Debug, Default)]
 pub(crate) struct Calls(Mutex<Vec<Instant>>);
 

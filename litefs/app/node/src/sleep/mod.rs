@@ -1,4 +1,5 @@
-//! Gathers what the crate `sleep` decides by, and wakes other nodes. `host` has the steps of a sleep.
+//! Gathers what the crate `sleep` decides by, and wakes other nodes. `host` has the steps of a
+//! sleep.
 
 mod host;
 

@@ -66,7 +66,8 @@ impl Programs for Runner<'_> {
             hands_back_after: last_migration
                 .filter(|_| launch.may_hand_back && !launch.skips_migration),
             start_timeout: self.section.start_timeout,
-            // It probably listens on another port, and the writes that wait meanwhile must not fail.
+            // It probably listens on another port, and the writes that wait meanwhile must not
+            // fail.
             patience: match was_silent {
                 true => self.section.start_timeout.min(LONG_HOLD),
                 false => self.section.start_timeout,
