@@ -20,7 +20,7 @@ from litefs_tools.harness.errors import Failure
 from litefs_tools.harness.paths import TOP
 from litefs_tools.harness.programs import output
 
-PAGE = TOP / "docs/reference/benchmarks.md"
+PAGES = [TOP / "docs/reference/benchmarks.md", TOP / "docs/internals/benchmark-details.md"]
 CAPTION = re.compile(r"`scripts/bench ([^`]+)` \([^)]*\):")
 
 
@@ -86,8 +86,14 @@ def measure(words: str, litefs: Path, is_trained: bool) -> tuple[str, list[Figur
 
 
 def run(litefs: Path, parts: Sequence[str], is_trained: bool) -> None:
-    """Runs the captions of these parts. The page is saved after each."""
-    lines = PAGE.read_text().splitlines()
+    """Runs the captions of these parts, on the user's page first."""
+    for page in PAGES:
+        fill_page(page, litefs, parts, is_trained)
+
+
+def fill_page(page: Path, litefs: Path, parts: Sequence[str], is_trained: bool) -> None:
+    """Runs one page's captions of these parts. The page is saved after each."""
+    lines = page.read_text().splitlines()
     ends = [no for no, line in enumerate(lines) if line.startswith("#") or CAPTION.fullmatch(line)]
     for start, end in zip(ends, [*ends[1:], len(lines)], strict=True):
         caption = CAPTION.fullmatch(lines[start])
@@ -97,7 +103,7 @@ def run(litefs: Path, parts: Sequence[str], is_trained: bool) -> None:
             conditions, measured = measure(caption[1], litefs, is_trained)
             lines[start:end] = filled(lines[start:end], measured)
         except Failure as failure:
-            report.failed(f"{PAGE.name}:{start + 1}", failure)
+            report.failed(f"{page.name}:{start + 1}", failure)
             continue
         lines[start] = f"`scripts/bench {caption[1]}` ({conditions}):"
-        PAGE.write_text("\n".join(lines) + "\n")
+        page.write_text("\n".join(lines) + "\n")

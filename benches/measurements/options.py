@@ -34,7 +34,7 @@ DRIVER_WORKLOADS = ["select", "commit"]
 MOUNTS = ["litefs", "litefs-off", "other", "other-off"]
 USAGE = """\
 Prints tables of figures. `make bench` builds and installs what they need, and runs `all --write`:
-that measures the tables of docs/reference/benchmarks.md, and no others.
+that measures the tables of benchmarks.md and benchmark-details.md in docs/, and no others.
 
 parts (default: speed):
   speed         SQLite in a mount, as a ratio to a plain directory
