@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Follows docs/operate/backups.md. A directory stands in for the bucket.
+# Follows docs/operate/backups.md and its details. A directory stands in for the bucket.
 
 # node N DATA WORDS: starts a cluster of one node, with the page's section `backup` that has WORDS.
 node() {
@@ -23,9 +23,9 @@ sql litefs/app.db "pragma journal_mode=wal; create table notes(text); insert int
 saved=$(litefs backup now | grep -oE '[0-9a-f]{16}/' | tr -d /)
 in_the_past="s/5 minutes ago/$(date -u +%FT%T.%3NZ)/"
 sleep 0.1
-block backups.md 'litefs export'
+block backup-details.md 'litefs export'
 has backup/app-*.db saved
-block backups.md 'litestream restore'
+block backup-details.md 'litestream restore'
 has restored.db saved
 
 # Find the moment before a mistake, restore it, and undo that.
@@ -44,7 +44,7 @@ block backups.md --all "$in_the_past" >restore.txt
 has litefs/app.db saved
 eval "$(sed -n 's/^to undo this: //p' restore.txt)"
 
-block backups.md 'litefs branch' "$in_the_past"
+block backup-details.md 'litefs branch' "$in_the_past"
 has litefs/app.db later,saved
 block backups.md 'exit code 1'
 
@@ -58,7 +58,7 @@ node 2 'dir: data2-old' '/app"}'
 litefs backup now
 prints 'behind its backup' eval "litefs backup status || true"
 history=$(litefs backup list | awk '$1 == "app.db" && $NF != "current" {print $NF}')
-block backups.md --history "s/--history 1/--history $history/"
+block backup-details.md --history "s/--history 1/--history $history/"
 has litefs/app.db paid,saved
 litefs backup status
 sql litefs/app.db "update notes set text = 'later' where text = 'paid'"
@@ -77,6 +77,6 @@ block backups.md 'app --into-cluster' "$on_node3"
 has mnt3/app.db later,saved
 eventually prints backup-fails eval "litefs doctor --url $(url 3) || true"
 stop 2
-block backups.md --take-over "$on_node3"
-block backups.md --key-file
+block backup-details.md --take-over "$on_node3"
+block backup-details.md --key-file
 prints 'is encrypted' eval "litefs backup verify --from file://$PWD/bucket/app 2>&1 || true"
