@@ -22,7 +22,7 @@ from .parts import PARTS, Run
 from .results import Results
 
 # No delay can fail these parts. They run beside others, which mostly wait, at the lowest priority.
-BESIDE = ["deploy", "instructions", "lint"]
+BESIDE = ["deploy", "instructions", "lint", "manual"]
 IN_TURN = ["packages", "backup", "dashboard", "commits", "sqlite", "chaos"]
 NIGHTLY_BESIDE = [*BESIDE, "kernel"]
 

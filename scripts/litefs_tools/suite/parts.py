@@ -60,6 +60,12 @@ def lint(run: Run) -> None:
 
 
 @part
+def manual(run: Run) -> None:
+    """The manual's list of commands, and its length."""
+    run.script("scripts/check-manual", LITEFS)
+
+
+@part
 def packages(run: Run) -> None:
     """The quick checks of the deb, the rpm and the image."""
     run.script("scripts/check-dist", "quick")
