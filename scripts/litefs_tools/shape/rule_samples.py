@@ -67,6 +67,8 @@ def samples() -> list[tuple[dict[str, str], str | None]]:
         ({"a.rs": block("impl S", 60), "cluster/a.rs": block("impl S", 1)}, None),
         ({"a.rs": block("impl S", 61, test + "fn f() {}") + block("impl Primary", 61)}, None),
         ({"a.rs": block("impl Primary<'_>", 147)}, "Primary has 147 methods"),
+        ({"a.rs": "fn f() { node.role.view.publish(state) }"}, "only the role's owner"),
+        ({"cluster/role/a.rs": "fn f() { node.role.view.publish(state) }"}, None),
         (circle, None),
         ({f"cluster/{name}": text for name, text in circle.items()}, "a -> b"),
         ({f"cluster/d/{name}": text for name, text in circle.items()}, "a -> b"),

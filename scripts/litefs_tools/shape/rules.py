@@ -6,6 +6,7 @@ It fails on:
 - an import between two modules that must not know each other (`APART`);
 - a central type with too many fields or `impl` blocks, or one that is not found (`CENTRAL`);
 - a trait or a type with too many methods in its crate, outside tests (`MAX_METHODS`);
+- code outside the role's folders that has a part of the role, or publishes it (`ROLE_PARTS`);
 - a function of more than 100 lines, outside tests;
 - a struct with more than 12 public fields, unless it derives Serialize or Deserialize.
 
@@ -51,8 +52,8 @@ OLD_CYCLES = {
 # The name of a type, with its crate, and the most fields and `impl` blocks that it may have.
 CENTRAL = {
     "Db": (DB, 15, 10),
-    "Election": (CLUSTER, 13, 1),
-    "Handoff": (CLUSTER, 11, 3),
+    "Election": (CLUSTER, 12, 1),
+    "Handoff": (CLUSTER, 9, 3),
     "Ports": (CLUSTER, 15, 3),
     "Proxy": (PROXY, 17, 9),
 }
@@ -71,6 +72,11 @@ MANY_METHODS = {
     (Path("litefs/formats/txlog/src"), "Log"): 65,
     (Path("litefs/storage/mount/src"), "LiteVolume"): 64,
 }
+# `protocol::role` owns the role, and `cluster::role` publishes it. So does a node's start.
+ROLE_PARTS = re.compile(
+    r"role\.(kind|epoch|is_draining|has_doubts)|stops_lending|roles\.changing|\bview\)?\.publish\("
+)
+ROLE_OWNERS = re.compile(r"/role/|role_view|/phases/opened\.rs")
 
 STRUCT = re.compile(rf"({ATTRIBUTES}){VISIBILITY}\bstruct\s+(\w+)")
 OWNER = re.compile(rf"^ *{VISIBILITY}(?:unsafe )?(impl|trait)\b([^{{]*)\{{", re.MULTILINE)
@@ -239,13 +245,19 @@ def method_faults(shipped: Sources) -> Iterator[str]:
             yield f"{crate}: {kind} {name} has {count} methods; the most is {most}"
 
 
+def role_faults(path: Path, code: str) -> Iterator[str]:
+    if not ROLE_OWNERS.search(str(path)):
+        for part in ROLE_PARTS.finditer(code):
+            yield f"{place(path, code, part.start())}: only the role's owner may use {part[0]}"
+
+
 def check(texts: Sources) -> Report:
     codes = {path: NOT_CODE.sub(lambda m: blank(m[0]), text) for path, text in texts.items()}
     shipped = without_tests(texts, codes)
     report = Report(faults=[*import_faults(shipped), *central_faults(shipped)], exceptions=[])
     report.faults += method_faults(shipped)
     for path, code in shipped.items():
-        report.faults += long_functions(path, code)
+        report.faults += [*long_functions(path, code), *role_faults(path, code)]
     for path, code in codes.items():
         for line, is_format in wide_structs(path, code):
             (report.exceptions if is_format else report.faults).append(line)

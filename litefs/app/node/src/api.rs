@@ -20,12 +20,12 @@ use litefs_api::{Event, Export, NodeInfo, PrimaryInfo};
 use litefs_base::wait::Wait;
 use litefs_base::{DbName, chain};
 use litefs_cluster::ports::Ports;
+use litefs_cluster::role::Roles;
 use litefs_cluster::tasks::Elected;
 use litefs_db::files::owner;
 use litefs_db::{Db, OnPosition};
 use litefs_rpc::{MetricKind, MetricsText, NodeError};
 use litefs_stream::replicas::Replicas;
-use litefs_write_forwarding::LeasedEpoch;
 
 /// How long new contents may take until they are confirmed, beside a second for so many bytes.
 const CONFIRMATION: Duration = Duration::from_secs(30);
@@ -40,7 +40,7 @@ pub(super) struct Api {
     pub(super) replicas: Arc<Replicas>,
     pub(super) events: broadcast::Sender<Event>,
     pub(super) elected: Option<Arc<Elected>>,
-    pub(super) leased_epoch: LeasedEpoch,
+    pub(super) roles: Arc<Roles>,
     pub(super) backups: Arc<Backups>,
     pub(super) deploys: Arc<litefs_deploy::node::Site>,
     pub(super) files: Option<Arc<litefs_files::Files>>,
@@ -65,11 +65,6 @@ impl Api {
         self.ports.node.is_primary() && !self.ports.node.is_founding()
     }
 
-    /// The epoch in which programs here may write.
-    fn leased_epoch(&self) -> Option<u64> {
-        (self.leased_epoch)(*self.ports.epochs.seen.read())
-    }
-
     fn find(&self, name: &DbName) -> Result<Arc<Db>, NodeError> {
         let db = self.ports.store.get(name.as_str());
         db.filter(|db| db.published().page_count > 0)
@@ -78,9 +73,11 @@ impl Api {
 
     /// Returns the epoch in which programs here may write, or refuses.
     pub(super) fn writing_epoch(&self) -> Result<u64, NodeError> {
-        self.leased_epoch().ok_or_else(|| NodeError::NotPrimary {
-            primary: self.ports.lag.primary_hostname(),
-        })
+        self.roles
+            .writing_epoch()
+            .ok_or_else(|| NodeError::NotPrimary {
+                primary: self.ports.lag.primary_hostname(),
+            })
     }
 
     /// Refuses an operator's write that the undo of a deploy could take back.
@@ -129,7 +126,7 @@ impl Api {
         loop {
             let is_confirmed = txid().is_some_and(|txid| db.confirmed() >= txid);
             // Check this afterwards: in a later epoch the TXID may be another commit's.
-            if self.leased_epoch() != Some(epoch) {
+            if self.roles.writing_epoch() != Some(epoch) {
                 return Err(NodeError::conflict(
                     format!("the primary changed before a majority had the new {name}"),
                     "check whether the cluster has it, and if not, do it again; writes that \
@@ -534,10 +531,10 @@ impl Api {
         text.count(
             "litefs_role_changes_total",
             "Times that this node became the primary or stopped being the primary.",
-            self.ports.role.borrow().change_count,
+            self.ports.primary.borrow().change_count,
         );
         #[expect(clippy::cast_precision_loss, reason = "Prometheus knows only f64")]
-        let epoch = self.ports.role.borrow().epoch as f64;
+        let epoch = self.ports.primary.borrow().newest_epoch as f64;
         let help = "Newest epoch that this node has seen.";
         text.single("litefs_epoch", MetricKind::Gauge, help, epoch);
         if let Some(elected) = &self.elected {
@@ -552,18 +549,20 @@ pub(super) async fn publish_roles(
     events: broadcast::Sender<Event>,
     hostname: String,
 ) {
-    let mut roles = ports.role.subscribe();
+    let mut roles = ports.primary.subscribe();
     let mut last = roles.borrow_and_update().clone();
     while roles.changed().await.is_ok() {
         let now = roles.borrow_and_update().clone();
         // An event may have no listeners.
-        if now.epoch != last.epoch {
-            let _ = events.send(Event::EpochChange { epoch: now.epoch });
+        if now.newest_epoch != last.newest_epoch {
+            let epoch = now.newest_epoch;
+            let _ = events.send(Event::EpochChange { epoch });
         }
-        if (now.is_primary, &now.followed) != (last.is_primary, &last.followed) {
+        let is_primary = now.here_in.is_some();
+        if (is_primary, &now.followed) != (last.here_in.is_some(), &last.followed) {
             let _ = events.send(Event::PrimaryChange {
-                is_primary: now.is_primary,
-                hostname: match now.is_primary {
+                is_primary,
+                hostname: match is_primary {
                     true => Some(hostname.clone()),
                     false => now.followed.clone(),
                 },

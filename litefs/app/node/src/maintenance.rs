@@ -379,7 +379,7 @@ mod tests {
         let data_dir = DataDir::open(root).unwrap();
         let node = NodeContext::new(data_dir.files(), data_dir.metas(), root.join("mnt"));
         if is_primary {
-            node.role.kind.set(litefs_db::RoleKind::Primary);
+            node.role.view.publish(litefs_db::RoleState::primary(0));
         }
         let store = Store::open(Arc::new(node), trust).unwrap();
         store.get("a.db").unwrap()

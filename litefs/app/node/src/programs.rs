@@ -184,7 +184,7 @@ async fn run_programs(
     joined: &Joined,
     serving: &Serving,
 ) -> anyhow::Result<i32> {
-    let (roles, mut role) = (&joined.roles, joined.roles.ports.role.subscribe());
+    let (roles, mut role) = (&joined.roles, joined.roles.ports.primary.subscribe());
     let signal = loop {
         tokio::select! {
             code = supervisor.wait() => return Ok(code?),

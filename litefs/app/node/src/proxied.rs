@@ -13,7 +13,7 @@ use litefs_base::{Changes, DbName, chain};
 use litefs_cluster::election::Election;
 use litefs_cluster::gating::early;
 use litefs_cluster::ports::Ports;
-use litefs_cluster::roles::Roles;
+use litefs_cluster::role::Roles;
 use litefs_db::{Db, Published};
 use litefs_deploy::PROBE_DB;
 use litefs_deploy::Stage;
@@ -91,11 +91,11 @@ impl ClusterPort for Proxied {
 
     fn primary(&self) -> Primary {
         // The role first: the service depends on it.
-        let takes_writes = self.ports.node.takes_writes() && !self.roles.programs.holds_requests();
-        // The role comes before the databases are opened for writing, and is announced after that.
-        // A transaction that has read gets SQLITE_BUSY in between, whatever its busy timeout.
-        let is_opening =
-            self.ports.node.is_known_as_primary() && !self.ports.role.borrow().is_primary;
+        let state = self.ports.node.role.now();
+        let takes_writes = state.takes_writes() && !self.roles.programs.holds_requests();
+        // A transaction that has read gets SQLITE_BUSY until its database is open, whatever its
+        // busy timeout.
+        let is_opening = matches!(state.role(), litefs_protocol::role::Role::Opening(_));
         match self.service() {
             Service::All if is_opening => return Primary::Unknown,
             Service::All if takes_writes => return Primary::Here,
@@ -140,7 +140,7 @@ impl ClusterPort for Proxied {
     }
 
     fn primary_changed(&self) -> Waiting {
-        let (mut role, mut target) = (self.ports.role.subscribe(), self.target.clone());
+        let (mut role, mut target) = (self.ports.primary.subscribe(), self.target.clone());
         target.mark_unchanged();
         let (mut releases, mut programs) = (
             self.ports.admission().changes(),
@@ -163,12 +163,9 @@ impl ClusterPort for Proxied {
     }
 
     fn leased_epoch(&self) -> Option<u64> {
-        let epoch = self.ports.primary_epoch()?;
-        let has_lease = self
-            .election
-            .iter()
-            .all(|e| e.epoch_of_lease() == Some(epoch));
-        has_lease.then_some(epoch)
+        // A replica takes no lock for this.
+        self.ports.primary_epoch()?;
+        self.roles.writing_epoch()
     }
 
     fn confirm_lease(&self) -> BoxFuture<'_, bool> {

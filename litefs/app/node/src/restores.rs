@@ -4,7 +4,6 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use axum::http::StatusCode;
@@ -222,7 +221,7 @@ impl Restores {
         let Some(db) = self.database(name).filter(|db| !is_too_old(db)) else {
             return Ok(None);
         };
-        let epoch = self.api.ports.node.role.epoch.load(Ordering::Acquire);
+        let epoch = self.api.ports.node.epoch();
         let at = db.published();
         check_room(
             file,

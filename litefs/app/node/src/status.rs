@@ -141,7 +141,7 @@ impl Desk {
     fn known_epoch(&self, of_election: Option<u64>, is_primary: bool) -> u64 {
         match of_election {
             Some(epoch) => epoch.max(self.ports.newest_epoch()),
-            None if is_primary => self.ports.node.role.epoch.load(Ordering::Acquire),
+            None if is_primary => self.ports.node.epoch(),
             None => self.ports.epochs.followed.load(Ordering::Acquire),
         }
     }

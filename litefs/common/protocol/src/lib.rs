@@ -27,6 +27,7 @@ pub mod loans;
 pub mod members;
 pub mod offers;
 pub mod placement;
+pub mod role;
 #[cfg(test)]
 mod sim;
 pub mod successor;

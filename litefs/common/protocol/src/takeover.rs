@@ -51,7 +51,7 @@ pub enum Action {
     Fetch { node: u64, wanted: Positions },
     /// Sync all databases, record the epoch as accepted, and send [`Event::Accepted`].
     Accept,
-    /// Grant writes if `epochs::may_open` agrees, and send [`Event::Opened`].
+    /// Grant writes if `protocol::role` agrees, and send [`Event::Opened`].
     Open,
     /// Tell the other nodes that writes are open.
     Announce,

@@ -19,7 +19,6 @@ mod undoer;
 use std::convert::Infallible;
 use std::ffi::OsString;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use litefs_cluster::ports::Ports;
 use litefs_config::Resolved;
@@ -80,7 +79,7 @@ impl Owner for Arc<Ports> {
     }
 
     fn epoch(&self) -> u64 {
-        self.node.role.epoch.load(Ordering::Acquire)
+        self.node.epoch()
     }
 
     fn wall_ms(&self) -> i64 {

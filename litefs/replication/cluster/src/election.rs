@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use litefs_consensus::{Cluster, Lease, Member, NodeId, View};
@@ -18,7 +18,6 @@ use crate::ports::Ports;
 use crate::quorum::Quorum;
 use litefs_base::timeouts::ADMISSION;
 use litefs_config::{Resolved, Role};
-use litefs_protocol::epochs;
 use litefs_protocol::voter_selection::Standing;
 use litefs_rpc::cluster::{FenceRequest, Peer, show_id};
 use litefs_store::admission::Fitness;
@@ -37,8 +36,6 @@ pub struct Election {
     pub(crate) ports: Arc<Ports>,
     pub peers: Peers,
     pub quorum: Arc<Quorum>,
-    /// The last epoch in which this node gave its role away, or began to.
-    given_up: AtomicU64,
     /// Announces the epoch each time that this node opens writes.
     pub opened: watch::Sender<u64>,
     is_leaving: AtomicBool,
@@ -103,7 +100,6 @@ impl Election {
             ports: ports.clone(),
             peers: peers.clone(),
             quorum,
-            given_up: AtomicU64::new(0),
             opened: watch::Sender::new(0),
             is_leaving: AtomicBool::new(false),
             is_outsider: AtomicBool::new(false),
@@ -240,30 +236,17 @@ impl Election {
         self.ports.primary_epoch() == Some(epoch)
     }
 
-    /// Returns the lease under which this node may take writes.
+    /// Returns the lease under which this node may take over, or go on as the primary.
     pub fn lease(&self) -> Option<Lease> {
         let lease = self.cluster.lease()?;
         let seen = *self.ports.epochs.seen.read();
-        let given_up = self.given_up.load(Ordering::Acquire);
-        epochs::leased_epoch(Some(lease.epoch), given_up, seen).map(|_| lease)
+        let state = self.ports.node.role.now();
+        state.leased_epoch(Some(lease.epoch), seen).map(|_| lease)
     }
 
     /// Returns the epoch of that lease.
     pub fn epoch_of_lease(&self) -> Option<u64> {
         self.lease().map(|lease| lease.epoch)
-    }
-
-    /// Returns the epoch in which this node may take writes. The caller passes `seen` because it
-    /// holds `Epochs::seen`: a second read lock could deadlock behind a waiting writer.
-    pub(super) fn leased_epoch(&self, seen: u64) -> Option<u64> {
-        let lease = self.cluster.lease().map(|lease| lease.epoch);
-        epochs::leased_epoch(lease, self.given_up.load(Ordering::Acquire), seen)
-    }
-
-    /// Returns that epoch only once writes are open.
-    pub fn open_epoch(&self, seen: u64) -> Option<u64> {
-        self.leased_epoch(seen)
-            .filter(|epoch| self.is_primary_in(*epoch))
     }
 
     /// Returns whether this node is no member any more, which makes its view of Raft outdated.
@@ -312,25 +295,6 @@ impl Election {
         });
         let answers = futures_util::future::join_all(asked).await;
         answers.into_iter().flatten().collect()
-    }
-
-    /// Gives the lead away, and the role with it unless that does not even begin.
-    pub(super) async fn give_up(
-        &self,
-        epoch: u64,
-        transfer: impl Future<Output = Result<(), litefs_consensus::Error>>,
-    ) -> Result<(), litefs_consensus::Error> {
-        let before = self.given_up.fetch_max(epoch, Ordering::AcqRel);
-        let result = transfer.await;
-        let is_begun = matches!(
-            result,
-            Ok(()) | Err(litefs_consensus::Error::TransferFailed { .. })
-        );
-        if !is_begun {
-            // This node still leads in Raft, so no other node would take over.
-            self.given_up.store(before, Ordering::Release);
-        }
-        result
     }
 
     pub(super) fn request(&self, epoch: u64) -> FenceRequest {

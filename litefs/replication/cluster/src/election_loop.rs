@@ -6,7 +6,7 @@
 //! lease back in the same epoch ─▶ grant writes ─▶ announce
 //! another node leads ─▶ follow it
 //! ```
-//! `takeover`, `fence`, `lease_guard` and `following` have the steps.
+//! `takeover`, `fence`, `role` and `following` have the steps.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -25,7 +25,7 @@ pub(crate) async fn run(winner: Arc<Winner>, follower: Arc<Follower>, handoff: A
     let (mut takeover, clock) = (Takeover::default(), Instant::now());
     let (mut views, mut early) = (election.cluster.watch(), EarlyFences::default());
     let mut said = String::new();
-    let (mut roles, mut targets) = (ports.role.subscribe(), follower.target.subscribe());
+    let (mut roles, mut targets) = (ports.primary.subscribe(), follower.target.subscribe());
     loop {
         roles.mark_unchanged();
         let target = targets.borrow_and_update().clone();

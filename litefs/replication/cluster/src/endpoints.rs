@@ -24,6 +24,7 @@ use crate::voters::{Occasion, Voters};
 use litefs_base::wait::Wait;
 use litefs_config::NodeUrl;
 use litefs_db::NodeContext;
+use litefs_protocol::role::Request;
 use litefs_protocol::timing::ELECTION_NEWS;
 use litefs_rpc::NodeError;
 use litefs_rpc::client::{Client, ClientError};
@@ -300,7 +301,7 @@ impl Endpoints {
                 false => Vec::new(),
             },
             peers: (!self.cluster.is_initialized()).then(|| self.joining.named()),
-            is_in_setup: is_primary && self.handoff.holds.any(),
+            is_in_setup: is_primary && self.node.role.now().is_held(),
             illness: self.ports.condition().illness(),
             is_draining: self.ports.condition().is_draining(),
             adopted: adopted(&self.ports),
@@ -621,7 +622,7 @@ impl Endpoints {
     /// Gives the primary's role to a node, or to the one that suits best.
     pub(crate) async fn handoff(&self, to: Option<u64>) -> Result<Peer, NodeError> {
         self.check_primary()?;
-        match self.handoff.hand_over_unless_held(to, Pace::Brisk).await {
+        match self.handoff.hand_over_unless_held(Request::UnlessHeld, to, Pace::Brisk).await {
                 Ok(Some(peer)) => Ok(peer),
                 Ok(None) => Err(NodeError::Conflict {
                     what: format!(
@@ -642,9 +643,7 @@ impl Endpoints {
 
     /// Keeps the primary's role on this node, once it has it, until the result is dropped.
     pub(crate) async fn hold(&self) -> Result<Box<dyn Send>, NodeError> {
-        // A handoff that has begun ends first, so the command sees its result.
-        let _no_handoff = self.handoff.handing_over.lock().await;
-        Ok(Box::new(self.handoff.holds.take()) as Box<dyn Send>)
+        Ok(Box::new(self.handoff.roles.hold_after_handoff().await))
     }
 
     /// Takes the primary's role.
@@ -687,7 +686,7 @@ impl Endpoints {
             return Err(NodeError::conflict(what, "add it, and restart the node"));
         }
         // `litefs run -promote` holds the role. It may be the very program that keeps failing.
-        if !self.handoff.holds.any() {
+        if !self.node.role.now().is_held() {
             self.ports.condition().pardon_programs();
         }
         if let Some(illness) = self.ports.condition().illness() {

@@ -7,17 +7,18 @@ use anyhow::Context;
 use litefs_consensus::NodeId;
 
 use crate::ports::Ports;
-use crate::roles::Roles;
+use crate::role::Roles;
 use litefs_base::DbName;
 use litefs_db::range::Origin;
 use litefs_protocol::choice::{DbReport, Report};
 use litefs_protocol::fence::Step;
+use litefs_protocol::role::{Action, Event};
 use litefs_rpc::cluster::{FenceReply, FencedDb, parse_id, show_id};
 
 /// Ends older epochs on this node, and reports its positions. Blocks.
 pub(crate) fn fence_here(roles: &Roles, epoch: u64) -> anyhow::Result<Report> {
     let ports = &roles.ports;
-    let (mut next, mut turn, mut report) = (Some(Step::FIRST), roles.turn(), None);
+    let (mut next, mut report) = (Some(Step::FIRST), None);
     while let Some(step) = next {
         match step {
             Step::FinishLogged => finish_logged(ports),
@@ -26,7 +27,12 @@ pub(crate) fn fence_here(roles: &Roles, epoch: u64) -> anyhow::Result<Report> {
                 ports.store.sync_logs()?;
             }
             Step::RecordEpoch => ports.observe_epoch(epoch)?,
-            Step::Demote(patience) => _ = roles.demote(turn, patience),
+            Step::Demote(patience) => {
+                let fenced = roles.send(Event::Fenced { epoch, patience });
+                if let Ok(Some(Action::Revoke(turn, patience))) = fenced {
+                    roles.revoke(turn, patience);
+                }
+            }
             Step::EndBorrowing(patience) => {
                 if let Some(loans) = roles.loans.get() {
                     loans.end_borrowing(patience);
@@ -34,7 +40,6 @@ pub(crate) fn fence_here(roles: &Roles, epoch: u64) -> anyhow::Result<Report> {
             }
             Step::Report => report = Some(report_of(ports)),
         }
-        turn = roles.turn(); // before the role is read (INV-ROLE-8)
         next = step.next(epoch, || *ports.epochs.seen.read(), ports.primary_epoch());
     }
     report.context("the fence ended without a report")

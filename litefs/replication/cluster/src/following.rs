@@ -7,7 +7,7 @@ use litefs_consensus::View;
 use tokio::sync::watch;
 
 use crate::election::Election;
-use crate::roles::Roles;
+use crate::role::Roles;
 use litefs_protocol::timing::RETRY;
 use litefs_rpc::cluster::{FenceRequest, show_id};
 
@@ -39,7 +39,7 @@ impl Follower {
     }
 
     pub(crate) fn follow_url(&self, url: &str) {
-        if self.roles.is_changing() || !self.election.is_settled() {
+        if self.roles.ports.node.role.now().is_changing() || !self.election.is_settled() {
             return;
         }
         self.target.send_if_modified(|target| {

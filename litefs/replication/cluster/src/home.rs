@@ -20,9 +20,10 @@ use litefs_stream::replicas::Replicas;
 const MAX_REGION_COUNT: usize = 64;
 const MINUTE_MS: i64 = 60_000;
 
-/// Looks after the home while this node is the primary. Its callers hold `Handoff::handing_over`
-/// for each change.
+/// Looks after the home while this node is the primary.
 pub struct Keeper {
+    /// Callers hold it for each change. Order: first.
+    pub(crate) saving: tokio::sync::Mutex<()>,
     cluster: Cluster,
     replicas: Arc<Replicas>,
     region: String,
@@ -52,6 +53,7 @@ impl Keeper {
         configured: Option<String>,
     ) -> Keeper {
         Keeper {
+            saving: <_>::default(),
             cluster: cluster.clone(),
             replicas: replicas.clone(),
             region: region.to_owned(),

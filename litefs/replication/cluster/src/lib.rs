@@ -2,7 +2,7 @@
 //!
 //! `consensus` elects a leader and gives it a lease. This folder turns that into a primary that has
 //! every acknowledged commit. `protocol` has the rules without I/O, and `sim` runs them under
-//! faults. A node with a static lease uses only `ports`, `roles` and `primary_programs`. `tasks`
+//! faults. A node with a static lease uses only `ports`, `role` and `primary_programs`. `tasks`
 //! lists the parts of a node that elects its primary.
 //!
 //! This crate knows `rpc`, `mount` and the parts below them, but not the proxy.
@@ -22,14 +22,13 @@ pub mod handoff;
 pub mod home;
 mod identity;
 pub mod inheritance;
-mod lease_guard;
 mod membership;
 mod metrics;
 pub mod peers;
 pub mod ports;
 pub mod primary_programs;
 mod quorum;
-pub mod roles;
+pub mod role;
 pub mod routes;
 pub mod standbys;
 pub mod stored_identity;

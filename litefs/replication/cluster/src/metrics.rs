@@ -30,7 +30,7 @@ impl Elected {
         );
         let all = store.all();
         let doubtful = all.iter().filter(|db| db.primary().is_in_doubt()).count();
-        let kept = self.follower.roles.doubtful.lock().len();
+        let kept = self.follower.roles.doubtful_count();
         text.single(
             "litefs_commits_in_doubt",
             MetricKind::Gauge,

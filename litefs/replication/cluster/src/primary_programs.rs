@@ -78,7 +78,7 @@ pub struct PrimaryPrograms {
     /// Whether the program behind the proxy is one of them.
     is_primary_only: bool,
     processes: OnceLock<Arc<dyn Processes>>,
-    /// The epoch in which they run. A handoff holds this lock, after `handing_over`.
+    /// The epoch in which they run. A handoff holds this lock.
     running_in: Mutex<Option<u64>>,
     /// Whether the proxy holds new requests. Each request in the program has a receiver.
     holds_requests: watch::Sender<bool>,
@@ -133,13 +133,12 @@ impl PrimaryPrograms {
     /// Follows the role. A program never runs on into another epoch: its memory would be outdated.
     pub async fn follow(&self, processes: Arc<dyn Processes>, ports: &Ports) -> Infallible {
         let _ = self.processes.set(processes.clone());
-        let (mut role, mut rights) = (ports.role.subscribe(), ports.admission().changes());
+        let (mut role, mut rights) = (ports.primary.subscribe(), ports.admission().changes());
         loop {
             let mut running_in = self.running_in.lock().await;
-            let now = role.borrow_and_update().clone();
-            let may_run =
-                self.has_entries && now.is_primary && ports.admission().rights().may_run_as_primary;
-            let epoch = may_run.then_some(now.epoch);
+            let here_in = role.borrow_and_update().here_in;
+            let epoch = here_in
+                .filter(|_| self.has_entries && ports.admission().rights().may_run_as_primary);
             if running_in.take_if(|old| Some(*old) != epoch).is_some() {
                 self.holds_requests.send_replace(self.is_primary_only);
                 self.end(GRACE_WITHOUT_ROLE).await;
@@ -176,8 +175,11 @@ impl PrimaryPrograms {
             programs: self,
             running_in: self.running_in.lock().await,
         };
-        let (has_run, mut role) = (stopped.running_in.take().is_some(), ports.role.subscribe());
-        let is_lost = async { role.wait_for(|role| !role.is_primary).await.is_ok() };
+        let (has_run, mut role) = (
+            stopped.running_in.take().is_some(),
+            ports.primary.subscribe(),
+        );
+        let is_lost = async { role.wait_for(|known| known.here_in.is_none()).await.is_ok() };
         tokio::select! {
             () = self.wind_down(pace, has_run) => {}
             // `follow` waits for the lock, and the next primary starts its own programs.

@@ -1,8 +1,8 @@
 //! Performs the actions of a takeover on a node. `protocol::takeover` decides them, and their
 //! order.
 //!
-//! An attempt runs on a blocking thread, because it waits for the disk and keeps `Roles::changing`
-//! from `Accept` to `Open`. Requests to other nodes are tasks. All results come through one queue.
+//! An attempt runs on a blocking thread, because it waits for the disk and keeps its
+//! `Promotion` from `Accept` to `Open`. Requests to other nodes are tasks. All results come through one queue.
 
 use std::collections::HashMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -20,14 +20,14 @@ use crate::election::{Election, LOOK};
 use crate::fence::{fence_here, read_reply};
 use crate::fetch::FetchSink;
 use crate::ports::Ports;
-use crate::roles::{Promotion, Roles};
+use crate::role::{Promotion, Roles};
 use crate::witness;
 use litefs_base::{DbName, chain};
 use litefs_db::Ended;
 use litefs_protocol::choice::Wanted;
-use litefs_protocol::epochs;
 use litefs_protocol::takeover::{Action, Event, Positions, Stream, Takeover, Won, fetch_outcome};
 use litefs_protocol::timing::FENCE_PATIENCE;
+use litefs_protocol::{epochs, role};
 use litefs_rpc::HttpDial;
 use litefs_rpc::cluster::{FenceReply, show_id};
 use litefs_store::Store;
@@ -207,8 +207,7 @@ impl Attempt<'_> {
                 let state = &self.view.state;
                 let levels = state.databases.values().chain([&state.durability]);
                 winner.ports.begin_opening(self.is_handed, levels.copied());
-                let leased_epoch = |seen| election.leased_epoch(seen);
-                let is_open = winner.roles.open_writes(promotion, leased_epoch)?;
+                let is_open = winner.roles.open_writes(promotion);
                 self.send(Event::Opened { is_open });
             }
             Action::Announce => {
@@ -221,13 +220,13 @@ impl Attempt<'_> {
             Action::Warn(error) => {
                 tracing::warn!(epoch, error, "elected, but writes cannot be opened yet");
             }
-            Action::Resign => self.spawn(async move {
-                tracing::error!(epoch, "stepping down, so that another node can take over");
-                if let Err(error) = election.give_up(epoch, election.cluster.step_down()).await {
-                    tracing::warn!(error = chain(&error), "cannot give the role up");
-                }
-                Event::Resigned
-            }),
+            Action::Resign => {
+                let winner = winner.clone();
+                self.spawn(async move {
+                    winner.resign(epoch).await;
+                    Event::Resigned
+                });
+            }
         }
         Ok(())
     }
@@ -297,6 +296,20 @@ impl Winner {
             takeover
         });
         running.await.unwrap_or_default()
+    }
+
+    /// Gives Raft's lead to any other voter, unless a transfer runs already.
+    async fn resign(&self, epoch: u64) {
+        if self.roles.send(role::Event::PassOn { epoch }).is_err() {
+            return;
+        }
+        tracing::error!(epoch, "stepping down, so that another node can take over");
+        let result = self.election.cluster.step_down().await;
+        let is_done = result.is_ok();
+        self.roles.tell(role::Event::Transferred { epoch, is_done });
+        if let Err(error) = result {
+            tracing::warn!(error = chain(&error), "cannot give the role up");
+        }
     }
 
     /// Records databases that were removed before this node heard of them, and returns the others.

@@ -8,7 +8,7 @@
 //! | `Identity` | tells a node that has moved from a copy |
 //! | `Follower` | points the receiver at the primary |
 //! | `Winner` | takes over after an election |
-//! | `LeaseGuard` | ends the role with the lease |
+//! | `Guard` | ends the role with the lease |
 //! | `Confirmer` | confirms gated commits |
 //! | `Keeper` | counts requests, and keeps the primary's home |
 //! | `Voters` | watches and changes the members |
@@ -32,16 +32,14 @@ use crate::election::{Election, member_of};
 use crate::endpoints::Endpoints;
 use crate::following::{Follower, tell_accepted};
 use crate::gating::confirmer::{self, Confirmer};
-use crate::handoff::holds::Hold;
 use crate::handoff::promote_at_start::take_role;
 use crate::handoff::{Handoff, give_away, placement};
 use crate::home::Keeper;
 use crate::identity::Identity;
-use crate::lease_guard::LeaseGuard;
 use crate::membership::{FileSettings, Members, Times, neighbours};
 use crate::peers::Peers;
 use crate::ports::StoreSource;
-use crate::roles::{Call, Roles};
+use crate::role::{Hold, Roles};
 use crate::takeover::Winner;
 use crate::voters::Voters;
 use crate::voters::joining::Joining;
@@ -51,6 +49,8 @@ use litefs_config::{Layout, Resolved, Role};
 use litefs_rpc::layout::Deployment;
 use litefs_store::data_dir::DataDir;
 use litefs_stream::replicas::Replicas;
+
+pub use crate::role::lease_guard::Guard;
 
 /// Builds a part. It gets clones of the variables before the semicolon. Its own state follows.
 macro_rules! part {
@@ -71,22 +71,6 @@ pub struct Elected {
     config: Resolved,
     /// Keeps the role here until the setup commands of `exec` have ended.
     setup: Arc<Mutex<Option<Hold>>>,
-}
-
-/// The thread that ends an epoch with its lease.
-pub struct Guard {
-    calls: std::sync::mpsc::Sender<Call>,
-    thread: std::thread::JoinHandle<()>,
-}
-
-impl Guard {
-    pub fn stop(self) {
-        // A guard that has panicked takes no call.
-        let _ = self.calls.send(Call::Stop);
-        if self.thread.join().is_err() {
-            tracing::error!("the guard of the lease panicked");
-        }
-    }
 }
 
 /// Calls `apply` with the current view of the cluster, and again whenever the view changes.
@@ -147,6 +131,7 @@ impl Elected {
             let shut_out = move |view: &View| security.set_removed(removed(view));
             spawn(follow(cluster.watch(), shut_out));
         }
+        let _ = roles.cluster.set(cluster.clone());
         let election = Election::new(&cluster, config, ports, &peers, &replicas);
         let joining = Arc::new(Joining::new(&config.lease.election.peers));
         let deployment = Deployment {
@@ -169,7 +154,7 @@ impl Elected {
         );
         let handoff = Arc::new(
             part! { Handoff: election cluster peers ports node store roles
-            replicas voters; handing_over: <_>::default(), holds: <_>::default() },
+            replicas voters; },
         );
         let file_durability = config.file_durability();
         let api = Arc::new(
@@ -177,7 +162,7 @@ impl Elected {
             joining voters handoff; file_durability },
         );
         let has_setup = wants_role(config) && config.exec.len() > 1;
-        let setup = Arc::new(Mutex::new(has_setup.then(|| handoff.holds.take())));
+        let setup = Arc::new(Mutex::new(has_setup.then(|| roles.hold())));
         Ok(part! { Elected: election identity follower voters handoff home config; api, setup })
     }
 
@@ -211,11 +196,7 @@ impl Elected {
         let Follower { roles, target, .. } = &**follower;
         let ports = &roles.ports;
         let (node, store) = (&ports.node, &ports.store);
-        let (calls, called) = std::sync::mpsc::channel();
-        let _ = roles.guard.set(calls.clone());
-        let guard = part! { LeaseGuard: election cluster ports node store roles target; };
-        let thread = std::thread::Builder::new().name("lease".into());
-        let thread = thread.spawn(move || guard.run(&called))?;
+        let guard = Guard::start(roles, cluster, quorum)?;
         let winner = Arc::new(part! { Winner: election ports store roles target; });
         let acting = election_loop::run(winner, follower.clone(), handoff.clone());
         spawn(acting);
@@ -247,6 +228,6 @@ impl Elected {
         let members = part! { Members: election ports node identity follower joining voters handoff
         peers; file, resolver: Resolver::default(), times };
         spawn(members.run());
-        Ok(Guard { calls, thread })
+        Ok(guard)
     }
 }

@@ -28,7 +28,7 @@ use litefs_base::files::with_suffix;
 use litefs_base::wait::{Signal, Wait};
 use litefs_base::{DbName, chain};
 use litefs_cluster::ports::Epochs;
-use litefs_cluster::roles::{Forwarding, Roles};
+use litefs_cluster::role::{self, Forwarding, Roles};
 use litefs_db::NodeContext;
 use litefs_db::{Db, DbError};
 use litefs_net::{NODE_IDLE, Pool};
@@ -429,10 +429,10 @@ impl Borrower {
             ports.data_dir.set_was_primary(true)?;
             ports.node.role.was_primary.store(true, Ordering::Release);
         }
-        let _changing = self.roles.changing.lock();
+        let permit = self.roles.permit(role::Purpose::Borrow);
         let seen = ports.epochs.seen.read();
         ensure!(
-            borrowed.state.lock().may_open(*seen, Instant::now()) && !ports.node.is_primary(),
+            borrowed.state.lock().may_open(*seen, Instant::now()) && permit.is_some(),
             "the loan or its epoch is over"
         );
         borrowed.db.write_access().borrow_in(borrowed.epoch)?;
@@ -444,7 +444,7 @@ impl Borrower {
     /// Performs the actions of a loan until it is over.
     fn tend(&self, borrowed: Arc<Borrowed>) {
         let this = self.this.clone();
-        let (role, node) = (self.roles.ports.role.subscribe(), self.node.clone());
+        let (role, node) = (self.roles.ports.primary.subscribe(), self.node.clone());
         self.runtime.spawn(async move {
             let signals = [
                 &borrowed.changed,
@@ -453,7 +453,8 @@ impl Borrower {
             ];
             let mut wait = Wait::on(signals).recheck(Duration::MAX);
             while let Some(this) = this.upgrade().filter(|it| it.is_current(&borrowed)) {
-                let (seen, writers) = (role.borrow().epoch, this.writers(&borrowed));
+                let seen = role.borrow().newest_epoch;
+                let writers = this.writers(&borrowed);
                 let action = borrowed.state.lock().next(seen, writers, Instant::now());
                 let loan = borrowed.clone();
                 match action {
@@ -543,9 +544,10 @@ impl Borrower {
     fn try_close(&self, borrowed: &Arc<Borrowed>) -> bool {
         let db = &borrowed.db;
         // Should this node become the primary, they keep it.
-        let _changing = self.roles.changing.lock();
-        if !self.is_current(borrowed) || !db.status().is_borrowed_in(borrowed.epoch) {
-            return true;
+        let permit = self.roles.permit(role::Purpose::Borrow);
+        let is_closed = !self.is_current(borrowed) || !db.status().is_borrowed_in(borrowed.epoch);
+        if is_closed || permit.is_none() {
+            return is_closed;
         }
         *self.lender.revoked_at.lock() = Some(Instant::now());
         match db.write_access().revoke_writes(REVOKE_TRY) {

@@ -1,6 +1,5 @@
 //! The primary lends databases to programs of other nodes, and takes their commits.
 
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
@@ -8,14 +7,13 @@ use axum::body::Bytes;
 use parking_lot::{Mutex, RwLock};
 use tokio::runtime::Handle;
 
-use super::LeasedEpoch;
 use super::halt_lock::Locks;
 use litefs_base::complaint::is_news;
 use litefs_base::timeouts::LOAN_TTL;
 use litefs_base::wait::{Signal, Wait};
 use litefs_base::{DbName, chain};
 use litefs_cluster::ports::Epochs;
-use litefs_cluster::roles::{Roles, is_undecided};
+use litefs_cluster::role::{Purpose, Roles, is_undecided};
 use litefs_db::log::ltx_meta;
 use litefs_db::range::{LtxRange, Wants};
 use litefs_db::{Db, DbError, NodeContext, record_from_log};
@@ -49,7 +47,6 @@ pub struct Lender {
     node: Arc<NodeContext>,
     pub(super) store: Arc<Store>,
     epochs: Arc<Epochs>,
-    leased_epoch: LeasedEpoch,
     runtime: Handle,
     /// Order: after `taking`, before `Locks::open`. The mount takes it, so it is held for no I/O.
     pub(super) state: Mutex<Lending>,
@@ -69,14 +66,13 @@ pub struct Lender {
 
 impl Lender {
     /// Lends nothing yet.
-    pub fn new(roles: Arc<Roles>, leased_epoch: LeasedEpoch) -> Arc<Lender> {
+    pub fn new(roles: Arc<Roles>) -> Arc<Lender> {
         Arc::new_cyclic(|this| Lender {
             this: this.clone(),
             node: roles.ports.node.clone(),
             store: roles.ports.store.clone(),
             epochs: roles.ports.epochs.clone(),
             roles,
-            leased_epoch,
             runtime: Handle::current(),
             state: Mutex::default(),
             loans_changed: Signal::default(),
@@ -88,14 +84,15 @@ impl Lender {
         })
     }
 
-    fn leased_epoch(&self) -> Option<u64> {
-        (self.leased_epoch)(*self.epochs.seen.read()).filter(|_| self.node.takes_writes())
+    fn epoch(&self) -> Result<u64, NodeError> {
+        let epoch = self.roles.writing_epoch();
+        (epoch.filter(|_| self.node.takes_writes())).ok_or_else(|| self.not_primary())
     }
 
-    fn epoch(&self) -> Result<u64, NodeError> {
-        self.leased_epoch().ok_or_else(|| NodeError::NotPrimary {
+    fn not_primary(&self) -> NodeError {
+        NodeError::NotPrimary {
             primary: self.roles.ports.lag.primary_hostname(),
-        })
+        }
     }
 
     fn db(&self, name: &DbName) -> Result<Arc<Db>, NodeError> {
@@ -170,9 +167,8 @@ impl Lender {
 
     /// Lends it if its programs let us, within one try.
     fn try_lend(&self, db: &Arc<Db>, id: &str) -> Result<Tried, NodeError> {
-        // No epoch begins or ends meanwhile.
-        let _changing = self.roles.changing.lock();
-        let (name, epoch) = (db.name(), self.epoch()?);
+        let permit = (self.roles.permit(Purpose::Write)).ok_or_else(|| self.not_primary())?;
+        let (name, epoch) = (db.name(), permit.epoch);
         let ask = Ask {
             db: name,
             id,
@@ -182,7 +178,7 @@ impl Lender {
         };
         // A database with a commit in doubt is not writable.
         // INV-DEPLOY-1: a deploy has the data to itself.
-        let can_lend = !self.roles.stops_lending.load(Ordering::Acquire)
+        let can_lend = self.node.role.now().lends()
             && db.is_writable()
             && self.roles.ports.admission().rights().service == Service::All;
         let is_free = || can_lend && self.locks.lend(name);
@@ -312,12 +308,13 @@ impl Lender {
                 Err(error) => break error,
             }
         };
-        self.state.lock().borrower_leaves(name, id, Instant::now());
-        // No other thread may lend it meanwhile.
-        let _changing = self.roles.changing.lock();
-        if !self.is_lent(name) {
+        let mut state = self.state.lock();
+        state.borrower_leaves(name, id, Instant::now());
+        // Another thread may be lending it.
+        if state.is_here(name) {
             self.locks.returned(name);
         }
+        drop(state);
         self.queue_moved.notify();
         Err(failed)
     }
@@ -328,7 +325,7 @@ impl Lender {
     /// `NotPrimary`, `Conflict` if the loan is over.
     pub(crate) fn renew(&self, name: &DbName, id: &str, holder: Holder) -> Result<Loan, NodeError> {
         let db = self.db(name)?;
-        // Not under `roles.changing`: loans of other databases hold that while they sync.
+        // It asks for no permit: loans of other databases keep theirs while they sync.
         let epoch = self.epoch()?;
         let (mut state, now) = (self.state.lock(), Instant::now());
         if !state.renew(name, id, epoch, now) {
@@ -354,20 +351,12 @@ impl Lender {
         // Another thread may end this loan first, and the next one may begin.
         let is_current = || self.time_left(name, id).is_some();
         let db = self.db(name)?;
-        let is_open = self
-            .roles
-            .reopen(
-                epoch,
-                || self.leased_epoch().filter(|_| is_current()),
-                [&db],
-            )
-            .map_err(|error| disk_error(&format!("take {name} back"), &error))?;
+        let permit = self.roles.permit_in(epoch).filter(|_| is_current());
+        let reopened = permit.map(|permit| permit.reopen(&db)).transpose();
+        let reopened =
+            reopened.map_err(|error| disk_error(&format!("take {name} back"), &error))?;
         let node = &self.node;
-        if !is_open
-            && is_current()
-            && node.takes_writes()
-            && node.role.epoch.load(Ordering::Acquire) == epoch
-        {
+        if reopened.is_none() && is_current() && node.takes_writes() && node.epoch() == epoch {
             // The lease may come back in time: `watch` tries again.
             return Err(NodeError::NotReady(format!(
                 "the epoch in which {name} was lent may be over"
@@ -382,8 +371,15 @@ impl Lender {
         drop(state);
         self.loans_changed.notify();
         tracing::info!(db = %name, loan = id, %pos, "taken back from another node");
+        // A handoff may have failed just now, and have skipped this database as a lent one.
+        if reopened.is_none()
+            && let Some(permit) = self.roles.permit_in(epoch).filter(|_| !self.is_lent(name))
+            && let Err(error) = permit.reopen(&db)
+        {
+            self.roles.leave_closed(&db, &error);
+        }
         if is_undecided(node, &db) {
-            node.role.has_doubts.store(true, Ordering::Release); // skipped while lent
+            node.role.view.report_doubt(); // skipped while lent
         }
         Ok(())
     }
@@ -406,7 +402,9 @@ impl Lender {
             // Keep this lock until the commit is logged. A fenced node has reported its positions,
             // and they must stay true.
             let seen = self.epochs.seen.read();
-            let epoch = (self.leased_epoch)(*seen)
+            let epoch = self
+                .roles
+                .writing_epoch_at(*seen)
                 .ok_or_else(|| refused("this node is not the primary any more".into()))?;
             let _taking = self.taking.read();
             if !self

@@ -17,13 +17,8 @@ mod refusals;
 mod requests;
 mod routes;
 
-use std::sync::Arc;
-
 pub use borrower::Borrower;
 pub use lender::Lender;
 pub use refusals::{FailedWrite, Refusals, Served, Source};
 pub use requests::Prepared;
 pub use routes::routes;
-
-/// Takes the highest epoch seen, and returns the epoch in which this node may act as the primary.
-pub type LeasedEpoch = Arc<dyn Fn(u64) -> Option<u64> + Send + Sync>;

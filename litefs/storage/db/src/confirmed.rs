@@ -9,8 +9,6 @@
 //! | `quorum` | the last commit once a majority has it, and each one before | each commit that it shows (INV-HIDE-2), but not the last one of its own |
 //! | `gated` | up to the position of the gate | up to the position of the gate |
 
-use std::sync::atomic::Ordering;
-
 use litefs_ltx::{Pos, Txid};
 
 use super::{Attention, Db, DbError};
@@ -53,9 +51,8 @@ impl Db {
             return shown;
         };
         // Replicas acknowledge only what they are sent. A takeover has settled earlier epochs.
-        let is_inherited = last.epoch < node.role.epoch.load(Ordering::Acquire)
-            && self.hidden_pos().is_none()
-            && !node.is_founding();
+        let is_inherited =
+            last.epoch < node.epoch() && self.hidden_pos().is_none() && !node.is_founding();
         // A commit begins only once a majority has the one before it.
         match is_inherited || wait.has(self.history(), last.pos()) {
             true => last.max_txid,
@@ -88,10 +85,10 @@ impl Db {
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
-    use std::sync::atomic::AtomicBool;
+    use std::sync::atomic::{AtomicBool, Ordering};
 
     use super::*;
-    use crate::{CommitWait, LoggedDb, NodeContext, RoleKind, Trust};
+    use crate::{CommitWait, LoggedDb, NodeContext, RoleState, Trust};
     use litefs_base::DbName;
 
     /// A durability that is `quorum`, and becomes `gated` while a commit waits.
@@ -127,13 +124,13 @@ mod tests {
         let node = NodeContext::new(dir.join("files"), dir.join("metas"), dir.join("mnt"));
         let (node, wait) = (Arc::new(node), Arc::new(Switching::default()));
         assert!(node.hooks.commit_wait.set(wait.clone()).is_ok());
-        node.role.kind.set(RoleKind::Primary);
+        node.role.view.publish(RoleState::primary(0));
         for dir in [&node.dirs.files, &node.dirs.metas] {
             std::fs::create_dir_all(dir).unwrap();
         }
         let (name, meta) = ("a.db".parse().unwrap(), node.dirs.metas.join("a"));
         let db = Db::open(node.clone(), name, meta, Trust::CleanEnd).unwrap();
-        node.role.kind.set(RoleKind::Replica);
+        node.role.view.publish(RoleState::replica(0));
         assert!(db.is_writable() && db.commits_wait() && !db.gate().is_on());
         (db, wait)
     }

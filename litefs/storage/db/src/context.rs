@@ -2,19 +2,21 @@
 
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use litefs_ltx::{Pos, Txid};
 use parking_lot::Mutex;
 
 use super::diverged_entry::Entry;
+use super::role_view::RoleView;
 use super::{DbError, Published, log};
 use litefs_base::disk::{Disk, RealDisk};
 use litefs_base::history::History;
 use litefs_base::memory::Budget;
 use litefs_base::wait::Signal;
 use litefs_base::{ChangeHub, DbName};
+use litefs_protocol::role::{RoleState, Standing};
 
 /// The operations that a [`CommitWait`] needs from a database.
 pub trait LoggedDb {
@@ -131,27 +133,20 @@ impl NodeDirs {
 }
 
 /// The role of a node. Requests of the mount read it without a lock.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub struct NodeRole {
     /// The node may become the primary, so programs may open a replica's databases for writing.
     pub is_candidate: bool,
     /// The node borrows a database as soon as a program wants to write it.
     pub forwards_writes: bool,
-    /// The current epoch.
-    pub epoch: AtomicU64,
-    /// Whether this node is the primary. Each database becomes writable or read-only separately,
-    /// and may lag behind this value (see `Db::is_writable`).
-    pub kind: AtomicRoleKind,
-    /// The primary is about to hand its role over, and begins nothing new.
-    pub is_draining: AtomicBool,
+    /// Whether this node is the primary.
+    pub view: RoleView,
     /// The node was the primary and has not caught up since. It may have diverged transactions.
     pub was_primary: AtomicBool,
     /// The node died as a replica and is starting as the primary. Only its logs are whole.
     pub was_replica: AtomicBool,
     /// The node is starting, and will sync its whole volume before it records the session.
     pub syncs_volume: AtomicBool,
-    /// Some database has a commit in doubt.
-    pub has_doubts: AtomicBool,
     /// A database was found damaged, and the primary has not been told yet.
     pub has_new_damage: AtomicBool,
     /// Counts the commits of programs on this node, in all databases. A borrower's count too.
@@ -161,40 +156,11 @@ pub struct NodeRole {
     pub uncaptured_at: Mutex<Option<std::time::Instant>>,
 }
 
-/// Whether a node is the primary.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RoleKind {
-    /// The node is not the primary.
-    Replica,
-    /// The node has begun a cluster, and confirms nothing until other nodes vote (INV-BEGIN-3).
-    Founding,
-    /// The new primary has hidden commits that may have been acknowledged. It does not call
-    /// itself the primary until its readers see them.
-    Settling,
-    /// The node is the primary, and reports itself as the primary.
-    Primary,
-}
-
-/// A [`RoleKind`] that threads read without a lock. The initial value is `Replica`.
-#[derive(Debug, Default)]
-pub struct AtomicRoleKind(AtomicU8);
-
-impl AtomicRoleKind {
-    const ALL: [RoleKind; 4] = [
-        RoleKind::Replica,
-        RoleKind::Founding,
-        RoleKind::Settling,
-        RoleKind::Primary,
-    ];
-
-    /// Returns the current [`RoleKind`].
-    pub fn get(&self) -> RoleKind {
-        Self::ALL[usize::from(self.0.load(Ordering::Acquire))]
-    }
-
-    /// Stores a new [`RoleKind`], and returns the previous value.
-    pub fn set(&self, kind: RoleKind) -> RoleKind {
-        Self::ALL[usize::from(self.0.swap(kind as u8, Ordering::AcqRel))]
+impl NodeRole {
+    /// Returns the state of the role.
+    #[must_use]
+    pub fn now(&self) -> RoleState {
+        self.view.get()
     }
 }
 
@@ -302,22 +268,29 @@ impl NodeContext {
         }
     }
 
+    /// Returns the epoch of this node's present or last turn as the primary. Before the first, it
+    /// is the highest that the node had seen at its start.
+    #[must_use]
+    pub fn epoch(&self) -> u64 {
+        self.role.now().turn().epoch
+    }
+
     /// Returns whether this node is the primary.
     #[must_use]
     pub fn is_primary(&self) -> bool {
-        self.role.kind.get() != RoleKind::Replica
+        self.role.now().standing().is_some()
     }
 
     /// Returns whether this node tells others that it is the primary.
     #[must_use]
     pub fn is_known_as_primary(&self) -> bool {
-        self.role.kind.get() == RoleKind::Primary
+        self.role.now().standing() == Some(Standing::Known)
     }
 
     /// Returns whether this node is the first primary of a cluster that lacks its other voters.
     #[must_use]
     pub fn is_founding(&self) -> bool {
-        self.role.kind.get() == RoleKind::Founding
+        self.role.now().standing() == Some(Standing::Founding)
     }
 
     /// Returns the wait, if the commits of this database wait for other nodes.
@@ -371,7 +344,7 @@ impl NodeContext {
     /// Returns whether programs may make new databases here.
     #[must_use]
     pub fn takes_writes(&self) -> bool {
-        self.is_primary() && !self.role.is_draining.load(Ordering::Acquire)
+        self.role.now().takes_writes()
     }
 
     /// Returns whether programs read and write the backing files, and not the kernel's cache.

@@ -281,9 +281,7 @@ impl Gate {
         if let Some(state) = locked.take() {
             let (node, known) = (&self.files.node, &state.known);
             let last = known.pos_at(known.mark().unwrap_or(known.confirmed()));
-            let epoch = node
-                .is_primary()
-                .then(|| node.role.epoch.load(Ordering::Acquire));
+            let epoch = node.is_primary().then(|| node.epoch());
             *self.released.lock() = epoch.zip(last);
             self.is_on.store(false, Ordering::SeqCst);
             self.leave();

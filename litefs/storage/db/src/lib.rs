@@ -86,6 +86,7 @@ mod recovery;
 pub mod repair;
 mod replica;
 mod role_lock;
+mod role_view;
 mod savepoint;
 mod snapshot;
 mod snapshot_file;
@@ -108,8 +109,8 @@ use state::{Inner, State};
 
 pub use activity::Activity;
 pub use context::{
-    AtomicRoleKind, CommitWait, Hooks, LoggedDb, MountState, NodeContext, NodeDirs, NodeRole,
-    OnDiverged, OnPosition, Repairs, RoleKind,
+    CommitWait, Hooks, LoggedDb, MountState, NodeContext, NodeDirs, NodeRole, OnDiverged,
+    OnPosition, Repairs,
 };
 pub use damage::Damage;
 pub use database::Db;
@@ -119,6 +120,7 @@ pub use files::stamp::COARSE_TICK;
 pub use files::{DbFiles, paths::DbPaths};
 pub use gate::Gate;
 pub use history::{History, retention::ReadPosition};
+pub use litefs_protocol::role::RoleState;
 use litefs_ranges::diverged_entry;
 pub use litefs_ranges::{packed, range};
 pub use litefs_txlog as log;

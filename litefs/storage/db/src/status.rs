@@ -346,7 +346,7 @@ impl Status {
     pub(super) fn epoch(&self) -> u64 {
         match self.loan() {
             Loan::Borrowed { epoch } => epoch,
-            _ => self.files.node.role.epoch.load(Ordering::Acquire),
+            _ => self.files.node.epoch(),
         }
     }
 

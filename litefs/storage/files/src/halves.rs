@@ -12,7 +12,6 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use litefs_ltx::Txid;
@@ -93,7 +92,7 @@ impl Files {
     pub(crate) fn epoch(&self) -> u64 {
         let upstream = || self.store.files_db()?.history().upstream_epoch();
         match self.node.is_primary() {
-            true => self.node.role.epoch.load(Ordering::Acquire),
+            true => self.node.epoch(),
             false => upstream().unwrap_or(0),
         }
     }

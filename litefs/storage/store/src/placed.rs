@@ -3,7 +3,6 @@
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use litefs_ltx::{Pos, Txid};
@@ -99,7 +98,7 @@ impl Store {
         let Some((files, db)) = self.node.placed_files().zip(self.files_db()) else {
             return true;
         };
-        let epoch = || self.node.role.epoch.load(Ordering::Acquire);
+        let epoch = || self.node.epoch();
         let (first, txid) = (epoch(), txid.unwrap_or(db.pos().txid));
         (0..PLACING.as_secs())
             .take_while(|_| self.node.is_primary() && epoch() == first)

@@ -33,7 +33,7 @@ use litefs_base::wait::{Signal, Wait};
 use litefs_cluster::inheritance;
 use litefs_cluster::peers::Peers;
 use litefs_cluster::ports::Ports;
-use litefs_write_forwarding::LeasedEpoch;
+use litefs_cluster::role::Roles;
 use source::Source;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(24 * 3600);
@@ -63,7 +63,7 @@ pub(super) struct WriterContext {
     pub(super) url: String,
     /// `None` under a static lease.
     pub(super) cluster: Option<Cluster>,
-    pub(super) leased_epoch: LeasedEpoch,
+    pub(super) roles: Arc<Roles>,
     pub(super) events: broadcast::Sender<Event>,
     /// The address of the primary, if this node may become the primary itself.
     pub(super) primary: Option<watch::Receiver<Option<String>>>,
@@ -113,7 +113,7 @@ impl Backups {
         let Ok(destination) = self.destination() else {
             return;
         };
-        let (mut roles, process) = (self.ports.role.subscribe(), rand::random::<u64>());
+        let (mut roles, process) = (self.ports.primary.subscribe(), rand::random::<u64>());
         let (node, store, dialer) = (&self.ports.node, &self.ports.store, &self.ports.dialer);
         let hold = || async {
             match (context.primary.as_ref()).filter(|_| destination.store().is_ok()) {
@@ -123,7 +123,7 @@ impl Backups {
         };
         loop {
             let epoch = tokio::select! {
-                role = roles.wait_for(|role| role.is_primary) => role.ok().map(|role| role.epoch),
+                known = roles.wait_for(|known| known.here_in.is_some()) => known.ok().and_then(|known| known.here_in),
                 () = hold() => None,
             };
             let Some(epoch) = epoch else { return };
@@ -140,7 +140,7 @@ impl Backups {
             };
             tokio::select! {
                 () = self.write(destination, &context, identity) => {}
-                _ = roles.wait_for(|role| !role.is_primary || role.epoch != epoch) => {}
+                _ = roles.wait_for(|known| known.here_in != Some(epoch)) => {}
             }
             self.stop();
         }

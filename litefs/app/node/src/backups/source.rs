@@ -21,10 +21,10 @@ use crate::ask;
 use litefs_cluster::inheritance;
 use litefs_cluster::peers::Peers;
 use litefs_cluster::ports::Ports;
+use litefs_cluster::role::Roles;
 use litefs_db::log::{ReadAfter, Record};
 use litefs_db::{Db, DbError, Ended, OutgoingSnapshot};
 use litefs_store::seed::BackupPort as _;
-use litefs_write_forwarding::LeasedEpoch;
 
 /// Bytes of pages that are read at a time.
 const READ_LEN: usize = 256 << 10;
@@ -33,7 +33,7 @@ pub(super) struct Source {
     ports: Arc<Ports>,
     destination: Arc<Destination>,
     cluster: Option<Cluster>,
-    leased_epoch: LeasedEpoch,
+    roles: Arc<Roles>,
     me: Identity,
     news: Arc<Notify>,
     /// Whether the backup has been taken or refused.
@@ -54,7 +54,7 @@ impl Source {
             ports: ports.clone(),
             destination: destination.clone(),
             cluster: context.cluster.clone(),
-            leased_epoch: context.leased_epoch.clone(),
+            roles: context.roles.clone(),
             me: me.clone(),
             news,
             decided: watch::Sender::new(false),
@@ -66,7 +66,7 @@ impl Source {
 
 impl Node for Source {
     fn has_role(&self) -> bool {
-        (self.leased_epoch)(self.ports.newest_epoch()) == Some(self.me.epoch)
+        self.roles.writing_epoch_at(self.ports.newest_epoch()) == Some(self.me.epoch)
     }
 
     fn lease(&self) -> Duration {

@@ -197,7 +197,7 @@ impl Recorder {
     pub(super) async fn watch_pages(self: Arc<Self>, front: Arc<Front>) {
         loop {
             self.opened.notified().await;
-            let mut role = self.ports.role.subscribe();
+            let mut role = self.ports.primary.subscribe();
             let role_ended =
                 async { while role.changed().await.is_ok() && self.node.is_primary() {} };
             tokio::select! {

@@ -16,14 +16,14 @@ use litefs_api::Event;
 use litefs_cluster::election::Election;
 use litefs_cluster::ports::{Ports, StoreSource};
 use litefs_cluster::primary_programs::PrimaryPrograms;
-use litefs_cluster::roles::Roles;
+use litefs_cluster::role::Roles;
 use litefs_cluster::standbys::Standbys;
 use litefs_cluster::tasks::{Elected, Guard};
 use litefs_config::{Resolved, Role};
 use litefs_rpc::HttpDial;
 use litefs_stream::receive::{ReceiveConfig, Receiver};
 use litefs_stream::replicas::{Newcomer, Replicas};
-use litefs_write_forwarding::{Borrower, LeasedEpoch, Lender, Refusals, Served, Source};
+use litefs_write_forwarding::{Borrower, Lender, Refusals, Served, Source};
 use litefs_writer_fencing::lock_holders::Holders;
 
 /// How long a node that elects its primary waits at first before it connects to it again.
@@ -43,7 +43,6 @@ pub(crate) struct Joined {
     pub(super) diverged: Arc<DivergedIndex>,
     /// The address of the node that the receiver follows.
     pub(super) target: watch::Sender<Option<String>>,
-    pub(super) leased_epoch: LeasedEpoch,
     pub(super) lender: Arc<Lender>,
     pub(super) borrower: Arc<Borrower>,
     pub(super) refusals: Arc<Refusals>,
@@ -137,6 +136,7 @@ impl Joined {
             mounted.watcher.clone(),
             PrimaryPrograms::new(config),
             Holders::new(opened.survivors.clone(), data_dir.clone()),
+            target.clone(),
         );
         let elected = match config.lease.role.is_elected() {
             true => {
@@ -146,11 +146,7 @@ impl Joined {
             }
             false => None,
         };
-        let leased_epoch: LeasedEpoch = match elected.as_ref().map(|it| it.election.clone()) {
-            Some(election) => Arc::new(move |seen| election.open_epoch(seen)),
-            None => Arc::new(move |_| ports.primary_epoch()),
-        };
-        let lender = Lender::new(roles.clone(), leased_epoch.clone());
+        let lender = Lender::new(roles.clone());
         let serves_locks = mounted.locks.are_served();
         let borrower = Borrower::new(roles.clone(), lender.clone(), target.clone(), serves_locks);
         if node.role.forwards_writes {
@@ -171,7 +167,6 @@ impl Joined {
             events,
             diverged,
             target,
-            leased_epoch,
             lender,
             borrower,
             receiving: None,

@@ -1,7 +1,7 @@
 //! The second phase: the databases are recovered and open, and the session is on disk.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::Context;
@@ -15,7 +15,7 @@ use litefs_cluster::ports::LastRun;
 use litefs_cluster::ports::STATIC_EPOCH;
 use litefs_config::{Passthrough, Resolved, Role};
 use litefs_db::log::{LogOptions, ltx_meta};
-use litefs_db::{MountState, NodeContext, NodeRole, RoleKind, Trust};
+use litefs_db::{MountState, NodeContext, NodeRole, RoleState, Trust};
 use litefs_net::{Dialer, LocalClients, listen};
 use litefs_security::encryption::Keys;
 use litefs_store::Store;
@@ -108,7 +108,7 @@ impl Opened {
         let is_primary = role == Role::Primary;
         if opens_as_primary && !is_primary {
             store.settle_as_replicas();
-            node.role.kind.set(RoleKind::Replica);
+            node.role.view.publish(RoleState::replica(node.epoch()));
         }
         let files = crate::files::open(config, (&node, &store), &data_dir, last_session.trust)?;
         store.finish_syncs();
@@ -229,18 +229,18 @@ fn make_context(
     if let Some(section) = &config.fuse.files {
         let _ = plain.hooks.section.set(section.clone());
     }
-    let kind = plain.role.kind;
-    if is_primary {
-        kind.set(RoleKind::Primary);
-    }
+    let view = plain.role.view;
+    view.publish(match is_primary {
+        true => RoleState::primary(data_dir.epoch()),
+        false => RoleState::replica(data_dir.epoch()),
+    });
     Ok(Arc::new(NodeContext {
         role: NodeRole {
-            kind,
+            view,
             is_candidate: role == Role::Candidate,
             forwards_writes: config.write_forwarding.is_on(),
             was_primary: AtomicBool::new(data_dir.was_primary()),
             was_replica: AtomicBool::new(was_replica),
-            epoch: AtomicU64::new(data_dir.epoch()),
             ..NodeRole::default()
         },
         mount: MountState {
@@ -283,12 +283,10 @@ async fn open_store(
     trust: Trust,
     own_epoch: Option<u64>,
 ) -> anyhow::Result<Arc<Store>> {
-    let seen = node.role.epoch.load(Ordering::Acquire);
-    node.role
-        .epoch
-        .store(own_epoch.unwrap_or(seen), Ordering::Release);
+    let before = node.role.now();
+    (node.role.view).publish(own_epoch.map_or(before, RoleState::primary));
     let opening = node.clone();
     let opened = tokio::task::spawn_blocking(move || Store::open(opening, trust)).await?;
-    node.role.epoch.store(seen, Ordering::Release);
+    node.role.view.publish(before);
     Ok(Arc::new(opened.context("open databases")?))
 }

@@ -63,7 +63,7 @@ fn context(config: &Resolved, joined: &Joined) -> WriterContext {
     WriterContext {
         url: config.lease.advertise_url.to_string(),
         cluster: joined.election().map(|it| it.cluster.clone()),
-        leased_epoch: joined.leased_epoch.clone(),
+        roles: joined.roles.clone(),
         events: joined.events.clone(),
         primary: config.is_candidate().then(|| joined.target.subscribe()),
     }
@@ -146,7 +146,7 @@ fn api(
         replicas: joined.replicas.clone(),
         events: joined.events.clone(),
         elected: joined.elected.clone(),
-        leased_epoch: joined.leased_epoch.clone(),
+        roles: joined.roles.clone(),
         target: joined.target.subscribe(),
     })
 }
@@ -163,7 +163,6 @@ fn deploys(
         roles: joined.roles.clone(),
         elected: joined.elected.clone(),
         replicas: joined.replicas.clone(),
-        leased_epoch: joined.leased_epoch.clone(),
         target: joined.target.subscribe(),
         files: joined.files(),
         front: front.clone(),

@@ -215,7 +215,7 @@ impl Sleeper {
             || is_deploying && ports.admission().release().is_some()
             || self.loans.0.has_loans()
             || !self.loans.1.names().is_empty()
-            || elected.handoff.is_held()
+            || ports.node.role.now().is_held()
             || elected.election.awaits_vote()
             || view.voter_sets.len() > 1 && !elected.election.is_outsider()
     }

@@ -216,7 +216,7 @@ pub(crate) fn loses_for_one_epoch(seed: u64) -> Option<(bool, bool)> {
         let mut nodes = world.nodes.values();
         Some(
             nodes
-                .find(|it| it.is_up && !it.is_paused && it.process.is_primary)?
+                .find(|it| it.is_up && !it.is_paused && it.process.is_primary())?
                 .id,
         )
     };
@@ -412,7 +412,7 @@ impl Chaos {
     /// Picks a node, and prefers the primary.
     fn victim(&mut self) -> Id {
         let mut nodes = self.world.nodes.values();
-        let primary = nodes.find(|node| node.is_up && node.process.is_primary);
+        let primary = nodes.find(|node| node.is_up && node.process.is_primary());
         match primary.map(|node| node.id) {
             Some(id) if self.world.one_in(2) => id,
             _ => self.any(),
@@ -507,7 +507,7 @@ impl Chaos {
                 return None;
             }
             let mut nodes = self.world.nodes.values();
-            if let Some(node) = nodes.find(|node| node.is_up && node.process.is_primary) {
+            if let Some(node) = nodes.find(|node| node.is_up && node.process.is_primary()) {
                 return Some(node.id);
             }
         }
@@ -769,11 +769,11 @@ impl Chaos {
 
     fn is_caught_up(&self) -> bool {
         let up = self.world.nodes.values().filter(|node| node.is_up);
-        let mut primaries = up.filter(|node| node.process.is_primary);
+        let mut primaries = up.filter(|node| node.process.is_primary());
         let Some(primary) = primaries.next() else {
             return false;
         };
-        let epoch = primary.process.epoch;
+        let epoch = primary.process.epoch();
         let mut up = self.world.nodes.values().filter(|node| node.is_up);
         up.all(|node| {
             node.disk.accepted == epoch

@@ -177,7 +177,7 @@ impl World {
             return;
         }
         if !node.disk.dbs.contains_key(db) {
-            if node.is_paused || !node.process.is_primary || node.process.handoff.is_some() {
+            if node.is_paused || !node.process.role.takes_writes() {
                 return;
             }
             node.disk.dbs.entry(db.clone()).or_default().is_primary = true;
@@ -232,7 +232,7 @@ impl World {
     }
 
     pub(crate) fn capture(&mut self, id: Id, db: &DbName) {
-        let epoch = self.nodes[&id].process.epoch;
+        let epoch = self.nodes[&id].process.epoch();
         if let Some(copy) = self.node(id).disk.dbs.get_mut(db)
             && copy.is_primary
             && !copy.is_in_doubt
@@ -243,7 +243,7 @@ impl World {
 
     /// The write that makes a commit valid has come to the daemon.
     pub(crate) fn hold(&mut self, id: Id, db: &DbName, writer: u64) {
-        let epoch = self.nodes[&id].process.epoch;
+        let epoch = self.nodes[&id].process.epoch();
         let Some(copy) = self.copy_of_writer(id, db, writer) else {
             return;
         };
@@ -254,7 +254,7 @@ impl World {
         copy.append(writer, epoch);
         let pos = copy.pos();
         let process = &self.nodes[&id].process;
-        let primary = process.is_primary.then_some(process.epoch);
+        let primary = process.is_primary().then_some(process.epoch());
         if !epochs::may_commit(epoch, primary) {
             self.count("a commit comes after the fence");
             self.doubt(id, db);
@@ -300,7 +300,7 @@ impl World {
             copy.is_in_doubt = true;
             copy.writer = None;
         }
-        self.process(id).commits.has_doubts = true;
+        self.role_event(id, crate::role::Event::Doubt);
     }
 
     pub(crate) fn wait_for_others(&mut self, id: Id, no: u64) {
@@ -381,7 +381,7 @@ impl World {
         if self.waits_for_loan(id, db) {
             return;
         }
-        let (epoch, no) = (self.nodes[&id].process.epoch, self.no());
+        let (epoch, no) = (self.nodes[&id].process.epoch(), self.no());
         let node = self.node(id);
         if !node.is_up || node.is_paused || db.is_files() {
             return;

@@ -4,10 +4,10 @@ use super::plots::Moment;
 use super::role::Then;
 use super::world::{Id, MS, Message, Thread, What, World, us};
 use crate::choice::{DbReport, Report};
-use crate::epochs;
 use crate::fence::Step;
 use crate::takeover::Event;
 use crate::timing::ELECTION_NEWS;
+use crate::{epochs, role};
 use litefs_base::DbName;
 
 /// A winner's request.
@@ -66,7 +66,12 @@ impl World {
                 return self.answer_fence(id, fence, Err("a newer epoch is known".into()));
             }
             Step::Demote(patience) => {
-                return self.demote(id, us(patience), Then::Answer(answering));
+                let epoch = fence.epoch;
+                let action = self.role_event(id, role::Event::Fenced { epoch, patience });
+                if let Some(Some(role::Action::Revoke(turn, patience))) = action {
+                    return self.demote(id, turn, patience, Then::Answer(answering));
+                }
+                0
             }
             Step::Report => {
                 answering.report = Some(self.report(id));
@@ -118,8 +123,8 @@ impl World {
             && fence.epoch >= node.raft.term.max(node.disk.seen)
             && node.raft.leader.is_none_or(|leader| leader == fence.winner)
             && node.raft.voters().contains(&fence.winner)
-            && !node.process.is_primary
-            && node.process.demotions.is_empty()
+            && !node.process.is_primary()
+            && !node.process.role.is_changing()
         {
             self.follow_node(id, Some(fence.winner));
         }

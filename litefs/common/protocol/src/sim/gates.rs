@@ -165,9 +165,9 @@ impl World {
         process.commits.gates.dbs.len() == dbs.len()
             && gates.all(|((db, gate), copy)| {
                 let is_counted =
-                    || process.commits.acks.here(process.epoch, db) == Some(copy.pos());
+                    || process.commits.acks.here(process.epoch(), db) == Some(copy.pos());
                 gate.logged == copy.pos().txid
-                    && (!process.is_primary || gate.is_syncing || is_counted())
+                    && (!process.is_primary() || gate.is_syncing || is_counted())
             })
     }
 
@@ -221,7 +221,7 @@ impl World {
         let node = Some(self.node(id)).filter(|node| node.disk.founding.is_none())?;
         let (process, raft) = (&mut node.process, &node.raft);
         let (epoch, known) = (
-            process.epoch,
+            process.epoch(),
             &mut process.commits.gates.dbs.get_mut(db)?.known,
         );
         let (sets, coming) = (raft.sets(), process.change.as_ref().map(|it| &it.goal));
@@ -306,7 +306,7 @@ impl World {
     /// Returns a node and a database of the primary whose responses would still have to wait.
     pub(crate) fn waiting_gate(&self) -> Option<(Id, &DbName)> {
         let up = || self.nodes.values().filter(|node| node.is_up);
-        let primary = up().find(|node| node.process.is_primary)?;
+        let primary = up().find(|node| node.process.is_primary())?;
         up().find_map(|node| {
             let mut gates = node.process.commits.gates.dbs.iter();
             let (db, _) = gates.find(|(db, gate)| {

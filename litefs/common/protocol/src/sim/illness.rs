@@ -2,12 +2,9 @@
 //!
 //! A node with such a disk still answers heartbeats. It commits, acknowledges and votes for nothing.
 
-use super::mutants::{Mutant, is_on};
-use super::raft::Transfer;
-use super::role::Then;
-use super::world::{Id, Thread, Us, World, us};
+use super::world::{Id, Thread, Us, World};
+use crate::role::Event;
 use crate::successor::Search;
-use crate::timing::GUARD_GRACE;
 use litefs_base::illness::Cause;
 
 impl World {
@@ -44,17 +41,11 @@ impl World {
                 search.hear(other, self.illness(other), true);
             }
         }
-        let Some(to) = search
-            .successor()
-            .filter(|_| !is_on(Mutant::IllPrimaryStays))
-        else {
-            return;
-        };
-        let transfer = self.give_up(id, epoch, to, is_on(Mutant::UndrainedAsDrained));
-        if transfer != Transfer::NotBegun {
-            self.count("an ill primary gives its role away");
-            self.process(id).handoff = None;
-            self.demote(id, us(GUARD_GRACE), Then::Nothing);
+        if let Some(to) = search.successor() {
+            self.drive_role(id, Event::PassOn { epoch }, to);
+            if self.leased_epoch(id).is_none() {
+                self.count("an ill primary gives its role away");
+            }
         }
     }
 }

@@ -52,7 +52,7 @@ impl World {
     /// Makes voters of nodes that have caught up, and continues a change that has begun.
     pub(crate) fn take_in(&mut self, id: Id) {
         let process = &self.nodes[&id].process;
-        if !process.is_primary {
+        if !process.is_primary() {
             self.process(id).change = None;
             return;
         }
@@ -64,7 +64,7 @@ impl World {
             }
             return;
         }
-        let (epoch, node) = (process.epoch, &self.nodes[&id]);
+        let (epoch, node) = (process.epoch(), &self.nodes[&id]);
         let waited = Duration::from_micros(self.now);
         if (node.disk.founding).is_some_and(|wanted| is_founded(wanted, &node.raft.sets(), waited))
         {
@@ -95,7 +95,7 @@ impl World {
     }
 
     fn select_voters(&self, id: Id, voters: &BTreeSet<Id>, seating: &mut Seating) -> BTreeSet<Id> {
-        let epoch = self.nodes[&id].process.epoch;
+        let epoch = self.nodes[&id].process.epoch();
         let all: BTreeSet<Id> = voters.iter().copied().chain(self.ids()).collect();
         let node = |other: Id| {
             let answers = self.can_reach(id, other) && self.can_reach(other, id);
@@ -156,10 +156,10 @@ impl World {
 
     pub(crate) fn begin_change(&mut self, id: Id, goal: BTreeSet<Id>) {
         let process = &self.nodes[&id].process;
-        if !process.is_primary || process.change.is_some() {
+        if !process.is_primary() || process.change.is_some() {
             return;
         }
-        let epoch = process.epoch;
+        let epoch = process.epoch();
         let floor = self.ends(id);
         self.process(id).change = Some(Change {
             goal,
@@ -180,7 +180,7 @@ impl World {
         let Some(change) = self.nodes[&id].process.change.clone() else {
             return;
         };
-        if change.epoch != self.nodes[&id].process.epoch
+        if change.epoch != self.nodes[&id].process.epoch()
             || self.raft_lease(id) != Some(change.epoch)
         {
             self.process(id).change = None;

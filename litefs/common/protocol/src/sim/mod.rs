@@ -6,8 +6,8 @@
 //!                   │         └─▶ store, syncs: logs with a synced part
 //!                   └─▶ invariants, after each step
 //! ```
-//! The shipped code in this crate makes the decisions, and orders the steps of a
-//! takeover and of a fence. Streams, commits, handoffs, files and HTTP are modelled as steps.
+//! The shipped code in this crate makes the decisions, and orders the steps of a takeover, a fence,
+//! a handoff and a demotion. Streams, commits, files and HTTP are modelled as steps.
 //! Between any two steps a node can stop, lose its network, or die.
 //!
 //! [`raft`] models what `consensus` promises. The simulation of that crate runs openraft itself,

@@ -56,6 +56,8 @@ litefs_mutation::mutants! {
     RestartNotAcked,
     /// A node gives its role up although the transfer did not begin.
     GivenUpForNothing,
+    /// A node starts a second transfer of the lead while one runs.
+    SecondTransfer,
     /// The backlog is reset with each epoch, and with each change of the durability.
     BacklogBeginsEmpty,
     /// A bound is not looked at.

@@ -60,7 +60,7 @@ impl World {
         )?;
         // INV-QUORUM-4: the floor of a later change of the voters is this end, or a later one.
         assert!(
-            offer.txid <= end.txid || !process.is_primary,
+            offer.txid <= end.txid || !process.is_primary(),
             "{offer} is offered at {end}"
         );
         Some(if is_on(Mutant::OfferBeforeSync) {

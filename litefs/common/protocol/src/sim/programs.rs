@@ -39,7 +39,7 @@ impl World {
         for copy in node.disk.dbs.values_mut() {
             copy.lock = match copy.lock {
                 Lock::Released => continue,
-                _ if node.process.is_primary && !copy.is_in_doubt => Lock::Kept,
+                _ if node.process.is_primary() && !copy.is_in_doubt => Lock::Kept,
                 Lock::Kept => Lock::Wanted { since: now },
                 Lock::Wanted { since }
                     if now - since >= us(HOLDER_PATIENCE) && !is_on(Mutant::HolderStays) =>
@@ -59,7 +59,7 @@ impl World {
     /// A program writes another database over this one. That waits for no majority, and replicas
     /// need a snapshot, as for a file that is larger than the log.
     pub(crate) fn replace_db(&mut self, id: Id, db: &DbName) {
-        let (epoch, no) = (self.nodes[&id].process.epoch, self.no());
+        let (epoch, no) = (self.nodes[&id].process.epoch(), self.no());
         let Some(copy) = self.writable(id, db) else {
             return;
         };

@@ -110,7 +110,7 @@ impl World {
     }
 
     fn release(&mut self, id: Id, db: &DbName, tx: u64) {
-        self.count(match self.nodes[&id].process.is_primary {
+        self.count(match self.nodes[&id].process.is_primary() {
             true => "responses released on a primary",
             false => "responses released on a replica",
         });

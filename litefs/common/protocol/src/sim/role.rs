@@ -1,5 +1,7 @@
-//! Changes of the role: the guard of the lease, revoking and granting writes, and handoffs. The
-//! steps follow `roles`, `lease_guard` and `handoff`.
+//! Drives `protocol::role` on a simulated node, and performs its actions as `cluster::role` and
+//! `cluster::handoff` do.
+
+use std::time::Duration;
 
 use litefs_ltx::Pos;
 
@@ -7,8 +9,9 @@ use super::fence::Answering;
 use super::mutants::{Mutant, is_on};
 use super::plots::Moment;
 use super::raft::Transfer;
-use super::world::{Id, MS, Us, What, World, us};
-use crate::timing::{GUARD_GRACE, HANDOFF_PATIENCE, RETRY};
+use super::world::{Id, MS, Process, Us, What, World, us};
+use crate::role::{Action, Event, Outcome, Purpose, Request, Step, Ticket, Turn};
+use crate::timing::{HANDOFF_PATIENCE, RETRY};
 use crate::{doubts, epochs};
 use litefs_base::DbName;
 use litefs_base::timeouts::{DRAIN, REVOKE_ALL};
@@ -16,6 +19,7 @@ use litefs_base::timeouts::{DRAIN, REVOKE_ALL};
 /// Programs are losing the right to write.
 #[derive(Debug)]
 pub(crate) struct Demotion {
+    turn: Turn,
     until: Us,
     then: Then,
 }
@@ -28,41 +32,62 @@ pub(crate) enum Then {
     Answer(Answering),
 }
 
-/// The role is being given to another node.
-#[derive(Debug, Clone)]
+/// The performer of a handoff's steps.
+#[derive(Debug, Clone, Copy)]
 pub(crate) struct Handoff {
     to: Id,
-    epoch: u64,
-    loans_until: Us,
-    revoke_until: Us,
-    /// Set once all writes are revoked.
-    drain_until: Option<Us>,
+    ticket: Ticket,
+    began: Us,
 }
 
 impl World {
     pub(crate) fn is_primary_in(&self, id: Id, epoch: u64) -> bool {
-        let process = &self.nodes[&id].process;
-        process.is_primary && process.epoch == epoch
+        self.primary_epoch(id) == Some(epoch)
     }
 
-    /// Returns the epoch in which a node may take writes.
+    /// Returns the epoch in which a node may take over, or go on as the primary.
     pub(crate) fn leased_epoch(&self, id: Id) -> Option<u64> {
         let node = &self.nodes[&id];
-        epochs::leased_epoch(self.raft_lease(id), node.process.given_up, node.disk.seen)
+        (node.process.role).leased_epoch(self.raft_lease(id), node.disk.seen)
     }
 
-    /// Takes the right to write from programs; those in a transaction have some time to end it.
-    pub(crate) fn demote(&mut self, id: Id, patience: Us, then: Then) {
-        let process = self.process(id);
-        if std::mem::replace(&mut process.is_primary, false) {
-            let epoch = process.epoch;
+    /// Gives an event to a node's machine. Returns `None` if that refuses it.
+    #[expect(clippy::option_option, reason = "a refusal differs from no action")]
+    pub(crate) fn role_event(&mut self, id: Id, event: Event) -> Option<Option<Action>> {
+        let before = self.primary_epoch(id);
+        let action = self.process(id).role.handle(event).ok();
+        if let (Some(epoch), None) = (before, self.primary_epoch(id)) {
             self.note(|| format!("{id} is no longer the primary of {epoch}"));
             self.moment(id, Moment::Demoted);
         }
-        let (no, until) = (self.no(), self.now + patience);
-        self.process(id)
-            .demotions
-            .insert(no, Demotion { until, then });
+        action
+    }
+
+    /// Sends an event, and begins its action. A transfer gives the lead to the node `to`.
+    pub(crate) fn drive_role(&mut self, id: Id, event: Event, to: Id) {
+        match self.role_event(id, event).flatten() {
+            Some(Action::Revoke(turn, patience)) => self.demote(id, turn, patience, Then::Nothing),
+            Some(Action::Reconnect) => self.unfollow(id),
+            Some(Action::Step(ticket)) => {
+                let began = self.now;
+                self.process(id).handoff = Some(Handoff { to, ticket, began });
+                self.drive_handoff(id);
+            }
+            Some(Action::Transfer { epoch, is_drained }) => {
+                self.transfer(id, epoch, to, is_drained);
+            }
+            Some(action @ (Action::Grant(_) | Action::Settle(_))) => {
+                unreachable!("{event:?} gives {action:?}")
+            }
+            None => {}
+        }
+    }
+
+    /// Takes the right to write from programs; those in a transaction have some time to end it.
+    pub(crate) fn demote(&mut self, id: Id, turn: Turn, patience: Duration, then: Then) {
+        let (no, until) = (self.no(), self.now + us(patience));
+        let demotion = Demotion { turn, until, then };
+        self.process(id).demotions.insert(no, demotion);
         self.demote_step(id, no);
     }
 
@@ -76,12 +101,12 @@ impl World {
             self.after(id, 10 * MS..25 * MS, What::Demoting { no });
             return;
         }
-        let process = self.process(id);
-        let then = process.demotions.remove(&no).map(|d| d.then);
-        let count_before = std::mem::replace(&mut process.old_writer_count, left_count);
-        if epochs::must_reconnect(count_before, left_count) {
-            self.unfollow(id);
-        }
+        let revoked = Event::Revoked {
+            turn: demotion.turn,
+            old_writer_count: u32::try_from(left_count).expect("few databases"),
+        };
+        let then = self.process(id).demotions.remove(&no).map(|d| d.then);
+        self.drive_role(id, revoked, id);
         if is_left {
             self.count("a program writes on after an epoch");
         }
@@ -97,7 +122,7 @@ impl World {
     }
 
     fn revoke_db(&mut self, id: Id, db: &DbName) -> bool {
-        let epoch = self.nodes[&id].process.epoch;
+        let epoch = self.nodes[&id].process.epoch();
         let Some(copy) = self.node(id).disk.dbs.get_mut(db) else {
             return true;
         };
@@ -117,12 +142,12 @@ impl World {
     pub(crate) fn promote_all(&mut self, id: Id) {
         self.recall_loans(id);
         let node = self.node(id);
-        let commits = &mut node.process.commits;
+        let Process { commits, role, .. } = &mut node.process;
         for (db, copy) in &mut node.disk.dbs {
             copy.is_primary = !copy.hides_last;
             if copy.hides_last {
                 doubts::note(&mut commits.doubtful, db.clone(), copy.pos(), PartialEq::eq);
-                commits.has_doubts = true;
+                let _ = role.handle(Event::Doubt);
             }
         }
     }
@@ -130,26 +155,23 @@ impl World {
     /// The thread that ends an epoch with its lease.
     pub(crate) fn guard(&mut self, id: Id) {
         self.cut_off_holders(id);
-        let process = &self.nodes[&id].process;
-        if !process.demotions.is_empty() {
-            return;
-        }
-        let is_over =
-            |epoch| epochs::is_over(epoch, self.raft_lease(id), self.nodes[&id].disk.seen);
-        if epochs::must_step_down(
-            self.primary_epoch(id),
-            is_over,
-            process.old_writer_count > 0,
-        ) {
-            self.demote(id, us(GUARD_GRACE), Then::Nothing);
-        } else if process.is_primary && process.commits.has_doubts {
-            self.settle_doubts(id);
+        let node = &self.nodes[&id];
+        let is_busy = !node.process.demotions.is_empty();
+        let look = Event::Look {
+            turn: node.process.role.turn(),
+            lease: self.raft_lease(id),
+            seen: node.disk.seen,
+        };
+        match self.role_event(id, look).flatten().filter(|_| !is_busy) {
+            Some(Action::Revoke(turn, patience)) => self.demote(id, turn, patience, Then::Nothing),
+            Some(Action::Settle(turn)) => self.settle_doubts(id, turn),
+            _ => {}
         }
     }
 
     /// Settles commits that did not get their quorum in time.
-    fn settle_doubts(&mut self, id: Id) {
-        self.process(id).commits.has_doubts = false;
+    fn settle_doubts(&mut self, id: Id, turn: Turn) {
+        self.role_event(id, Event::Settle(turn));
         let in_doubt: Vec<(DbName, Pos)> = self.nodes[&id]
             .disk
             .dbs
@@ -166,10 +188,10 @@ impl World {
                     PartialEq::eq,
                 );
             } else {
-                self.process(id).commits.has_doubts = true;
+                self.role_event(id, Event::Doubt);
             }
         }
-        let epoch = self.nodes[&id].process.epoch;
+        let epoch = self.nodes[&id].process.epoch();
         let mut doubtful = std::mem::take(&mut self.process(id).commits.doubtful);
         doubtful.retain(|(db, pos)| {
             if !self.is_primary_in(id, epoch) || self.nodes[&id].disk.dbs[db].pos() != *pos {
@@ -187,139 +209,131 @@ impl World {
             self.after(id, 0..200, What::Reopen { db, epoch, doubt });
             false
         });
-        let process = self.process(id);
-        process.commits.has_doubts |= !doubtful.is_empty();
-        process.commits.doubtful = doubtful;
+        let result = match doubtful.is_empty() {
+            true => Event::Settled(turn),
+            false => Event::Doubt,
+        };
+        self.process(id).commits.doubtful = doubtful;
+        self.role_event(id, result);
+    }
+
+    /// Returns whether a node's role lets it open a database in an epoch.
+    fn has_permit(&self, id: Id, epoch: u64) -> bool {
+        let node = &self.nodes[&id];
+        let role = &node.process.role;
+        let writing_epoch = role.writing_epoch(self.raft_lease(id), node.disk.seen);
+        role.permits(Purpose::Write, writing_epoch) && role.turn().epoch == epoch
     }
 
     /// Gives a database back to its writers in an epoch that goes on.
     pub(crate) fn reopen(&mut self, id: Id, db: &DbName, epoch: u64, doubt: Option<Pos>) {
-        let primary = self.primary_epoch(id);
-        if epochs::may_reopen(epoch, primary, self.leased_epoch(id)) {
-            if let Some(copy) = self.node(id).disk.dbs.get_mut(db) {
+        if self.has_permit(id, epoch) {
+            let is_lent = doubt.is_none() && self.lending(id).is_lent(db);
+            if let Some(copy) = self.node(id).disk.dbs.get_mut(db).filter(|_| !is_lent) {
                 copy.hides_last &= doubt.is_none();
                 copy.is_primary = !copy.hides_last;
             }
             return;
         }
-        if primary != Some(epoch) {
-            return;
-        }
-        match doubt {
+        let process = self.process(id);
+        match (doubt, process.handoff) {
+            _ if process.role.primary_epoch() != Some(epoch) => {}
             // Its lease may come back.
-            Some(pos) => {
-                let process = self.process(id);
-                doubts::note(
-                    &mut process.commits.doubtful,
-                    db.clone(),
-                    pos,
-                    PartialEq::eq,
-                );
-                process.commits.has_doubts = true;
+            (Some(pos), _) => {
+                let doubtful = &mut process.commits.doubtful;
+                doubts::note(doubtful, db.clone(), pos, PartialEq::eq);
+                self.role_event(id, Event::Doubt);
             }
-            // A new takeover follows if the lease comes back.
-            None => self.demote(id, 0, Then::Nothing),
+            (None, Some(Handoff { to, ticket, .. })) if ticket.step == Step::Reopening => {
+                self.drive_role(id, Event::Stepped(ticket, Outcome::Failed), to);
+            }
+            (None, _) => {}
         }
     }
 
     /// Returns the epoch in which a node is the primary, if it is.
     pub(crate) fn primary_epoch(&self, id: Id) -> Option<u64> {
-        let process = &self.nodes[&id].process;
-        process.is_primary.then_some(process.epoch)
+        self.nodes[&id].process.role.primary_epoch()
     }
 
     // Handoffs.
 
     pub(crate) fn hand_over(&mut self, id: Id, to: Id) {
-        let process = &self.nodes[&id].process;
-        if !process.is_primary
-            || process.handoff.is_some()
-            || !process.demotions.is_empty()
-            || !self.nodes[&id].raft.voters().contains(&to)
-        {
-            return;
+        let is_voter = self.nodes[&id].raft.voters().contains(&to);
+        let request = Event::HandOver(Request::Forced);
+        if is_voter && let Some(Some(Action::Step(ticket))) = self.role_event(id, request) {
+            self.note(|| format!("{id} hands over to {to}"));
+            let began = self.now;
+            self.process(id).handoff = Some(Handoff { to, ticket, began });
         }
-        let handoff = Handoff {
-            to,
-            epoch: process.epoch,
-            loans_until: self.now + us(HANDOFF_PATIENCE),
-            revoke_until: self.now + us(REVOKE_ALL),
-            drain_until: None,
-        };
-        self.note(|| format!("{id} hands over to {to}"));
-        self.process(id).handoff = Some(handoff);
     }
 
+    /// Goes on with the step of a handoff, and tells the machine once that has ended.
     pub(crate) fn drive_handoff(&mut self, id: Id) {
-        let Some(handoff) = self.nodes[&id].process.handoff.clone() else {
+        let process = self.process(id);
+        let present = process.role.ticket();
+        (process.handoff).take_if(|handoff| Some(handoff.ticket) != present);
+        let Some(Handoff { to, ticket, began }) = process.handoff else {
             return;
         };
-        let Handoff { to, epoch, .. } = handoff;
-        if !self.is_primary_in(id, epoch) {
-            // The epoch has ended. Do not close a database that a newer one has opened.
-            self.process(id).handoff = None;
-            return;
-        }
-        if !self.ask_loans_back(id) && self.now < handoff.loans_until {
-            return;
-        }
-        self.recall_loans(id);
-        if self.revoke_all(id) > 0 {
-            if self.now > handoff.revoke_until {
-                self.take_back(id, epoch);
+        let elapsed = self.now - began;
+        let (is_done, patience) = match ticket.step {
+            Step::Preparing { .. } | Step::Salvaging => (true, Duration::ZERO),
+            Step::Closing if !self.ask_loans_back(id) && elapsed < us(HANDOFF_PATIENCE) => return,
+            Step::Closing => {
+                self.recall_loans(id);
+                (self.revoke_all(id) == 0, REVOKE_ALL)
             }
-            return;
+            Step::Draining => (self.has_caught_up(id, to), DRAIN),
+            Step::Reopening => return self.take_back(id, ticket),
+            Step::Transferring => unreachable!("a transfer is no step"),
+        };
+        if is_done || elapsed > us(patience) {
+            let outcome = if is_done {
+                Outcome::Done
+            } else {
+                Outcome::Failed
+            };
+            self.drive_role(id, Event::Stepped(ticket, outcome), to);
         }
+    }
+
+    fn has_caught_up(&self, id: Id, replica: Id) -> bool {
         let node = &self.nodes[&id];
-        let is_caught_up = node.disk.dbs.iter().all(|(db, copy)| {
-            let acked = node.process.commits.replicas.get(&(to, db.clone()));
+        node.disk.dbs.iter().all(|(db, copy)| {
+            let acked = node.process.commits.replicas.get(&(replica, db.clone()));
             copy.log.is_empty()
                 || acked.is_some_and(|(shown, durable)| [*shown, *durable].contains(&copy.pos()))
-        });
-        if !is_caught_up && !is_on(Mutant::DrainSkipped) {
-            let drain_until = handoff.drain_until.unwrap_or(self.now + us(DRAIN));
-            self.process(id).handoff = Some(Handoff {
-                drain_until: Some(drain_until),
-                ..handoff
-            });
-            if self.now > drain_until {
-                self.take_back(id, epoch);
-            }
-            return;
-        }
-        match self.give_up(id, epoch, to, true) {
-            Transfer::Done => {
+        })
+    }
+
+    fn transfer(&mut self, id: Id, epoch: u64, to: Id, is_drained: bool) {
+        self.client.passes_on(id, epoch, &self.nodes[&id].disk);
+        let transfer = self.raft_transfer(id, to, is_drained);
+        match transfer {
+            Transfer::NotBegun => self.count("a transfer does not begin"),
+            Transfer::Done if is_drained => {
                 self.count("handoffs");
                 self.moment(id, Moment::HandedOver);
-                self.process(id).handoff = None;
-                self.demote(id, us(HANDOFF_PATIENCE), Then::Nothing);
             }
-            Transfer::NotBegun | Transfer::Failed => self.take_back(id, epoch),
+            Transfer::Done | Transfer::Failed => {}
         }
+        let is_done = transfer == Transfer::Done;
+        self.drive_role(id, Event::Transferred { epoch, is_done }, to);
     }
 
-    /// Gives the lead away, and the role with it unless that does not even begin.
-    pub(crate) fn give_up(&mut self, id: Id, epoch: u64, to: Id, is_drained: bool) -> Transfer {
-        self.client.passes_on(id, epoch, &self.nodes[&id].disk);
-        let process = self.process(id);
-        let before = process.given_up;
-        process.given_up = before.max(epoch);
-        let transfer = self.raft_transfer(id, to, is_drained);
-        if transfer == Transfer::NotBegun && !is_on(Mutant::GivenUpForNothing) {
-            self.count("a transfer does not begin");
-            self.process(id).given_up = before;
+    /// Programs write again in an epoch that was not given away after all. The databases open one
+    /// by one, so that any fault can come between them.
+    fn take_back(&mut self, id: Id, ticket: Ticket) {
+        if std::mem::replace(&mut self.process(id).reopening, Some(ticket)) == Some(ticket) {
+            return;
         }
-        transfer
-    }
-
-    /// Programs write again in an epoch that was not given away after all.
-    fn take_back(&mut self, id: Id, epoch: u64) {
-        self.process(id).handoff = None;
         let names: Vec<DbName> = self.nodes[&id].disk.dbs.keys().cloned().collect();
         for db in names {
-            let doubt = None;
+            let (epoch, doubt) = (ticket.epoch, None);
             self.after(id, 0..30 * MS, What::Reopen { db, epoch, doubt });
         }
+        self.at(self.now + 30 * MS, id, What::Reopened(ticket));
     }
 
     // Acceptance.

@@ -257,7 +257,7 @@ impl World {
             self.at(at, id, what);
             return;
         }
-        let is_early = conn.epoch.is_none() && !self.nodes[&id].process.is_primary;
+        let is_early = conn.epoch.is_none() && !self.nodes[&id].process.is_primary();
         if is_early && conn.waits_until > Some(self.now) {
             let (at, id, what) = late(self.now + 4 * MS, frame);
             self.at(at, id, what);
@@ -294,7 +294,7 @@ impl World {
     pub(crate) fn follow(&mut self, id: Id) {
         let node = &self.nodes[&id];
         let process = &node.process;
-        if process.is_primary || !process.takeover.is_idle() || !process.demotions.is_empty() {
+        if process.is_primary() || !process.takeover.is_idle() || process.role.is_changing() {
             return;
         }
         if self.leased_epoch(id).is_some() {
@@ -337,9 +337,9 @@ impl World {
     /// Returns on whose behalf a node sends.
     fn source_epoch(&self, server: Id, is_fetch: bool) -> Option<u64> {
         let node = self.nodes.get(&server)?;
-        let is_primary = node.process.is_primary;
+        let is_primary = node.process.is_primary();
         match is_fetch {
-            false => is_primary.then_some(node.process.epoch),
+            false => is_primary.then_some(node.process.epoch()),
             true => (node.disk.seen > 0 && !is_primary).then_some(node.disk.seen),
         }
     }

@@ -12,9 +12,9 @@ use super::plots::Moment;
 use super::stream::Frame;
 use super::world::{Id, MS, Message, Us, What, World, us};
 use crate::choice::Report;
-use crate::epochs;
 use crate::takeover::{Action, Event, Positions, Stream, Won, fetch_outcome, is_unreported};
 use crate::timing::FENCE_PATIENCE;
+use crate::{epochs, role};
 use litefs_base::DbName;
 
 /// The syncs of `Roles::begin_promotion`: the logs, the accepted epoch, and the session. The model
@@ -214,7 +214,7 @@ impl World {
             Action::Resign => {
                 self.count("a winner gives up");
                 if let Some(to) = self.nodes[&id].raft.voters().into_iter().find(|v| *v != id) {
-                    self.give_up(id, epoch, to, true);
+                    self.drive_role(id, role::Event::PassOn { epoch }, to);
                 }
                 self.event_after(id, 0, Event::Resigned);
             }
@@ -246,8 +246,9 @@ impl World {
         let epoch = process.takeover.epoch();
         let event = match &work {
             Work::Fetch { node, conn, wanted } => self.fetched(id, epoch, *node, *conn, wanted),
-            // A demotion holds `Roles::changing`.
+            // A revocation holds the lock that a promotion needs.
             Work::Accept | Work::Open if !process.demotions.is_empty() => None,
+            Work::Accept if self.role_event(id, role::Event::Accept).is_none() => None,
             Work::Accept => {
                 let disk = &mut self.node(id).disk;
                 if epochs::may_accept(epoch, disk.seen) {
@@ -322,16 +323,19 @@ impl World {
     }
 
     fn open(&mut self, id: Id, epoch: u64) -> bool {
-        let seen = self.nodes[&id].disk.seen;
-        if !epochs::may_open(epoch, seen, self.leased_epoch(id)) {
+        let open = role::Event::Open {
+            epoch,
+            lease: self.raft_lease(id),
+            seen: self.nodes[&id].disk.seen,
+            standing: role::Standing::Known,
+        };
+        let Some(Some(role::Action::Grant(turn))) = self.role_event(id, open) else {
             return false;
-        }
-        let process = self.process(id);
-        process.epoch = epoch;
-        process.is_primary = true;
+        };
         self.node(id).disk.led = self.setting.is_gated.then_some(epoch);
         self.show_queues(id);
         self.promote_all(id);
+        self.role_event(id, role::Event::Granted(turn));
         self.client.opened(id, epoch, &self.nodes[&id].disk);
         self.count("epochs");
         self.moment(id, Moment::Opened);

@@ -25,6 +25,7 @@ use super::stream::{Conn, Frame};
 use super::takeover::{Attempts, Work};
 use crate::acks::Acks;
 use crate::backlog::Backlog;
+use crate::role::{self, Outcome, RoleState, Ticket};
 use crate::takeover::{self, Takeover};
 use litefs_base::DbName;
 use litefs_base::illness::Cause;
@@ -45,18 +46,28 @@ pub(crate) fn us(time: std::time::Duration) -> Us {
 /// The state that a process loses when it dies.
 #[derive(Debug, Default)]
 pub(crate) struct Process {
-    pub(crate) is_primary: bool,
-    pub(crate) epoch: u64,
-    pub(crate) given_up: u64,
-    pub(crate) old_writer_count: usize,
+    pub(crate) role: RoleState,
     pub(crate) commits: Commits,
     pub(crate) takeover: Takeover,
     pub(crate) attempts: Attempts,
     pub(crate) demotions: BTreeMap<u64, Demotion>,
     pub(crate) handoff: Option<Handoff>,
+    /// The last step for which the databases began to open again.
+    pub(crate) reopening: Option<Ticket>,
     pub(crate) stream: Following,
     pub(crate) accept: Accepting,
     pub(crate) change: Option<Change>,
+}
+
+impl Process {
+    pub(crate) fn is_primary(&self) -> bool {
+        self.role.standing().is_some()
+    }
+
+    /// Returns the epoch of the present or last turn.
+    pub(crate) fn epoch(&self) -> u64 {
+        self.role.turn().epoch
+    }
 }
 
 /// A node's knowledge of which nodes have its commits.
@@ -68,7 +79,6 @@ pub(crate) struct Commits {
     /// An epoch, and its backlogs of databases with a bound.
     pub(crate) backlogs: (u64, BTreeMap<DbName, Backlog>),
     pub(crate) doubtful: Vec<(DbName, Pos)>,
-    pub(crate) has_doubts: bool,
     /// The positions that replicas said they show, and have on disk.
     pub(crate) replicas: BTreeMap<(Id, DbName), (Pos, Pos)>,
 }
@@ -193,6 +203,7 @@ pub(crate) enum What {
         epoch: u64,
         doubt: Option<Pos>,
     },
+    Reopened(Ticket),
     AcceptSynced {
         epoch: u64,
     },
@@ -251,6 +262,7 @@ impl What {
             | What::FenceStepDone(_)
             | What::Demoting { .. }
             | What::Work(_)
+            | What::Reopened(_)
             | What::Reopen { .. } => Some(Thread::Roles),
             What::Held { .. }
             | What::Waits { .. }
@@ -483,7 +495,7 @@ impl World {
         node.delays.illness = None;
         node.run += 1;
         node.process = Process {
-            epoch: node.disk.seen,
+            role: RoleState::replica(node.disk.seen),
             ..Process::default()
         };
         node.disk.recover();
@@ -728,6 +740,9 @@ impl World {
             What::Demoting { no } => self.demote_step(id, no),
             What::Work(work) => self.work(id, work),
             What::Reopen { db, epoch, doubt } => self.reopen(id, &db, epoch, doubt),
+            What::Reopened(ticket) => {
+                self.drive_role(id, role::Event::Stepped(ticket, Outcome::Done), id);
+            }
             What::AcceptSynced { epoch } => self.accept_synced(id, epoch),
             What::AcceptWritten { epoch } => self.accept_written(id, epoch),
             What::Synced { conn, db, pos } => self.synced(id, conn, &db, pos),

@@ -18,14 +18,14 @@ use crate::messages::{DeployStep, Reply, Report, Request, STEP_PATH};
 use litefs_base::timeouts::{EXEC_GRACE, HANDOFF_RESPONSE};
 use litefs_cluster::handoff::fittest;
 use litefs_cluster::ports::Ports;
-use litefs_cluster::roles::Roles;
+use litefs_cluster::role::{Hold, Roles};
 use litefs_cluster::tasks::Elected;
 use litefs_consensus::Command;
 use litefs_rpc::NodeError;
 use litefs_rpc::cluster::{parse_id, show_id};
 use litefs_store::admission::{Admission, Fitness, Service};
 use litefs_stream::replicas::Replicas;
-use litefs_write_forwarding::{LeasedEpoch, Refusals};
+use litefs_write_forwarding::Refusals;
 
 /// The pause after a program has answered with an error.
 pub(super) const PAUSE: Duration = Duration::from_secs(1);
@@ -37,7 +37,6 @@ pub struct Site {
     /// `None` under a static lease.
     pub elected: Option<Arc<Elected>>,
     pub replicas: Arc<Replicas>,
-    pub leased_epoch: LeasedEpoch,
     /// The address of the node that this one follows.
     pub target: watch::Receiver<Option<String>>,
     pub files: Option<Arc<litefs_files::Files>>,
@@ -180,7 +179,7 @@ impl Site {
 }
 
 impl Cluster for Arc<Site> {
-    type Hold = Box<dyn Send + Sync>;
+    type Hold = Hold;
 
     fn ledger(&self) -> &Ledger {
         &self.ledger
@@ -197,7 +196,7 @@ impl Cluster for Arc<Site> {
     }
 
     fn news(&self) -> impl Future<Output = ()> {
-        let (mut releases, mut role) = (self.ledger.changes(), self.ports().role.subscribe());
+        let (mut releases, mut role) = (self.ledger.changes(), self.ports().primary.subscribe());
         let mut ready = self.ports().ready.subscribe();
         async move {
             tokio::select! {
@@ -213,16 +212,16 @@ impl Cluster for Arc<Site> {
     }
 
     fn turn(&self) -> u64 {
-        self.roles.turn()
+        self.ports().node.role.now().turn().no
     }
 
     fn writing_epoch(&self) -> anyhow::Result<u64> {
-        let epoch = (self.leased_epoch)(*self.ports().epochs.seen.read());
+        let epoch = self.roles.writing_epoch();
         epoch.context("this node is not the primary")
     }
 
     fn hold_role(&self) -> Option<Self::Hold> {
-        Some(self.elected.as_ref()?.handoff.hold())
+        self.elected.as_ref().map(|_| self.roles.hold())
     }
 
     async fn expect_load(&self) -> Infallible {

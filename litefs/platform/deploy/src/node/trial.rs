@@ -112,7 +112,7 @@ impl Trial {
             deaf_at: Mutex::new(Some((Instant::now(), None))),
             state: Mutex::new(State {
                 door: if is_alone { Door::Open } else { Door::Guarded },
-                turn: is_alone.then(|| site.roles.turn()),
+                turn: is_alone.then(|| site.ports().node.role.now().turn().no),
                 entry_index: 0,
                 has_changed_files: false,
                 deaf: None,
@@ -479,6 +479,7 @@ impl Admission for Trial {
 
     fn is_interrupted(&self) -> bool {
         let (turn, site) = (self.state.lock().turn, &self.site);
-        turn.is_some_and(|it| it != site.roles.turn() || !site.ports().node.is_primary())
+        let role = site.ports().node.role.now();
+        turn.is_some_and(|no| no != role.turn().no || role.standing().is_none())
     }
 }

@@ -16,11 +16,11 @@ use serde::{Deserialize, Serialize};
 
 use super::data::{self, Positions};
 use super::site::Site;
-use crate::host::Cluster;
 use litefs_backup::Private;
 use litefs_base::files::{free_len, if_found};
 use litefs_base::wait::Wait;
 use litefs_base::{DbName, chain};
+use litefs_cluster::role::Permit;
 use litefs_db::undo::{Undo, note_shortcut, save_undone};
 use litefs_db::{Db, DbError};
 use litefs_files::{Files, Past, kept};
@@ -325,23 +325,28 @@ impl Undoer {
     ) -> anyhow::Result<()> {
         let undone =
             (self.revoke(db, epoch)).and_then(|()| self.commit(db, epoch, expected, keeps));
-        let leased_epoch = || self.site.writing_epoch().ok();
-        // A lease that is being renewed comes back within the epoch.
+        self.permit(epoch)?.reopen(db)?;
+        undone
+    }
+
+    /// Waits for a permit. A lease that is being renewed comes back within the epoch.
+    fn permit(&self, epoch: u64) -> anyhow::Result<Permit<'_>> {
         let mut wait = Wait::poll(REVOKE_TRY).within(BUSY_TIMEOUT);
-        while !self.site.roles.reopen(epoch, leased_epoch, [db])? {
+        loop {
+            if let Some(permit) = self.site.roles.permit_in(epoch) {
+                return Ok(permit);
+            }
             self.check_epoch(epoch)?;
             wait.block().context("this node has no lease")?;
         }
-        undone
     }
 
     fn revoke(&self, db: &Db, epoch: u64) -> anyhow::Result<()> {
         let mut wait = Wait::poll(REVOKE_TRY).within(BUSY_TIMEOUT);
         loop {
-            let changing = self.site.roles.changing.lock();
-            self.check_epoch(epoch)?;
+            let permit = self.permit(epoch)?;
             let revoked = db.write_access().lend(REVOKE_TRY);
-            drop(changing);
+            drop(permit);
             match revoked {
                 Err(DbError::Locked { .. }) if wait.block().is_ok() => {}
                 revoked => return Ok(revoked?),
@@ -371,7 +376,7 @@ impl Undoer {
         // Keep this lock until the commit is logged. A fenced node has reported its positions.
         let seen = site.ports().epochs.seen.read();
         ensure!(
-            (site.leased_epoch)(*seen) == Some(epoch),
+            site.roles.writing_epoch_at(*seen) == Some(epoch),
             "this node has no lease"
         );
         let wait = site.ports().node.commit_wait_of(name);

@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use futures_util::future::OptionFuture;
@@ -72,7 +71,7 @@ pub(crate) struct Confirmer {
 pub(crate) fn run(confirmer: &Confirmer) {
     let parker = Parker::of_this_thread();
     let (ports, node, store) = (&confirmer.ports, &confirmer.node, &confirmer.store);
-    let (mut views, mut roles) = (confirmer.cluster.watch(), ports.role.subscribe());
+    let (mut views, mut roles) = (confirmer.cluster.watch(), ports.primary.subscribe());
     let (mut known, mut changes) = (Circumstances::default(), None::<Changes>);
     let (mut due, mut failed) = (Vec::<DbName>::new(), Vec::<DbName>::new());
     let mut retry_at = Instant::now();
@@ -178,7 +177,7 @@ impl Confirmer {
     }
 
     fn sync_one(&self, db: &Db) -> Result<(), DbError> {
-        let epoch = self.node.role.epoch.load(Ordering::Acquire);
+        let epoch = self.node.epoch();
         let end = db.log().end_pos();
         db.gate().keep_on()?;
         self.store.sync_files_log()?;

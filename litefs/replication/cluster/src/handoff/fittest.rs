@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Context;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use litefs_consensus::NodeId;
@@ -15,6 +14,7 @@ use crate::primary_programs::Pace;
 use litefs_base::timeouts::LAST_HANDOFF;
 use litefs_base::wait::Wait;
 use litefs_protocol::placement::{Voter, best};
+use litefs_protocol::role::{Refusal, Request};
 use litefs_rpc::cluster::show_id;
 use litefs_store::admission::Fitness;
 
@@ -70,8 +70,7 @@ pub async fn before_migration(handoff: &Arc<Handoff>, to: NodeId) -> anyhow::Res
 }
 
 async fn after_work(handoff: &Arc<Handoff>, to: NodeId, pace: Pace) -> anyhow::Result<()> {
-    const HELD: &str = "a command or a deploy holds the role";
-    anyhow::ensure!(!handoff.holds.any(), HELD);
+    anyhow::ensure!(!handoff.node.role.now().is_held(), Refusal::Held);
     let condition = handoff.ports.condition();
     // Visitors do not wait for a job, and no job ends for a handoff that will be refused.
     let has_time = condition.illness().is_none()
@@ -87,8 +86,8 @@ async fn after_work(handoff: &Arc<Handoff>, to: NodeId, pace: Pace) -> anyhow::R
         _rest = handoff.roles.programs.finish_work(pace).await;
     }
     let pace = if has_time { pace } else { Pace::Brisk };
-    let handed = handoff.hand_over_unless_held(Some(to), pace).await?;
-    handed.map(drop).context(HELD)
+    let handed = handoff.request(Request::UnlessHeld, Some(to), pace);
+    handed.await.map(drop)
 }
 
 /// Hands the role over while this node's program still serves. Returns whether that has worked.

@@ -13,7 +13,6 @@
 //! A node that drains counts as not well here. It has no `Cause`, and takes only the first way.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -21,12 +20,13 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use litefs_consensus::{NodeId, PROBE_INTERVAL};
 
+use super::steps::Run;
 use super::{Handoff, fittest};
 use litefs_base::illness::Cause;
 use litefs_base::timeouts::DRAIN;
 use litefs_base::wait::Wait;
+use litefs_protocol::role::Event;
 use litefs_protocol::successor::Search;
-use litefs_protocol::timing::{GUARD_GRACE, HANDOFF_PATIENCE};
 use litefs_rpc::cluster::{Overview, show_id};
 use litefs_store::admission::Fitness;
 
@@ -78,7 +78,8 @@ pub(crate) async fn run(handoff: Arc<Handoff>) {
 impl Handoff {
     async fn give_away(self: &Arc<Self>, epoch: u64, cause: Option<Cause>) -> anyhow::Result<()> {
         // A migration that has filled the disk is about to fail, and only this node can undo it.
-        let is_migrating = self.ports.admission().rights().is_reserved && self.holds.any();
+        let is_migrating =
+            self.ports.admission().rights().is_reserved && self.node.role.now().is_held();
         anyhow::ensure!(
             !is_migrating || cause != Some(Cause::DiskFull),
             "it deploys a release"
@@ -103,21 +104,20 @@ impl Handoff {
                 return Ok(());
             }
         }
-        let turn = self.roles.turn();
-        if self.election.epoch_of_lease() != Some(epoch) {
-            return Ok(());
+        match self.election.epoch_of_lease() == Some(epoch) {
+            true => self.pass_on(epoch, to).await,
+            false => Ok(()),
         }
-        let is_draining = &self.node.role.is_draining;
-        is_draining.store(true, Ordering::Release);
-        let left = self.transfer_undrained(epoch, to).await;
-        is_draining.store(false, Ordering::Release);
-        if self.election.lease().is_none() {
-            // The lease guard may be waiting for the disk, and so may this thread.
-            let roles = self.roles.clone();
-            tokio::task::spawn_blocking(move || roles.demote(turn, GUARD_GRACE));
-            self.ports.change_role(|role| role.is_primary = false);
-        }
-        left
+    }
+
+    /// Moves the lead without a drain. It waits for nothing that needs this node's disk.
+    async fn pass_on(self: &Arc<Self>, epoch: u64, to: NodeId) -> anyhow::Result<()> {
+        let run = Run {
+            handoff: self.clone(),
+            to,
+            is_close: false,
+        };
+        run.after(Event::PassOn { epoch }).await.0
     }
 
     /// Returns the best voter if it can take over at once, or else `willing`. A drain has the time
@@ -135,7 +135,7 @@ impl Handoff {
 
     /// Passes the lead on instead of taking over, if this node is not well, or cannot be reached.
     /// Returns whether it did.
-    pub(crate) async fn passes_lead_on(&self, epoch: u64) -> bool {
+    pub(crate) async fn passes_lead_on(self: &Arc<Self>, epoch: u64) -> bool {
         // The voters may not have probed a node that has just started.
         let is_hidden =
             !self.election.is_reached() && self.voters.identity.uptime() > PROBE_INTERVAL;
@@ -146,7 +146,7 @@ impl Handoff {
         let Ok(to) = self.find_successor(cause).await else {
             return false;
         };
-        let _ = self.transfer_undrained(epoch, to).await;
+        let _ = self.pass_on(epoch, to).await;
         self.election.lease().is_none()
     }
 
@@ -179,60 +179,6 @@ impl Handoff {
         match search.is_any_well() {
             false => anyhow::bail!("no other voter is well"),
             true => anyhow::bail!("too few voters are up to elect another primary"),
-        }
-    }
-
-    /// Returns whether the disk is the reason why writes could not be revoked for a handoff.
-    pub(super) fn is_fault_of_disk(&self, error: &anyhow::Error) -> bool {
-        let mut causes = error.chain().filter_map(|cause| {
-            let cause = cause.downcast_ref::<std::io::Error>()?;
-            cause.raw_os_error()
-        });
-        self.ports.condition().has_ill_disk()
-            || causes.any(|errno| matches!(errno, libc::ENOSPC | libc::EDQUOT | libc::EROFS))
-    }
-
-    /// Finishes a handoff that the disk has interrupted. The successor gets all that is logged.
-    pub(super) async fn hand_over_what_is_logged(
-        &self,
-        epoch: u64,
-        to: NodeId,
-    ) -> anyhow::Result<()> {
-        let store = self.store.clone();
-        let revoking = tokio::task::spawn_blocking(move || {
-            for db in store.all() {
-                // The lease guard tries again, and logs the error.
-                let _ = db.write_access().revoke_writes(GUARD_GRACE);
-            }
-        });
-        let _ = tokio::time::timeout(HANDOFF_PATIENCE, revoking).await;
-        // A successor that stays behind fetches the rest from the other nodes.
-        let _ = self.until_close_behind(to).await;
-        self.transfer_undrained(epoch, to).await
-    }
-
-    /// Ends the lease, and has a voter stand for election at once.
-    async fn transfer_undrained(&self, epoch: u64, to: NodeId) -> anyhow::Result<()> {
-        let view = self.election.view_with_addresses();
-        let member = view.voters.get(&to).context("the node is not a voter")?;
-        tracing::warn!(
-            epoch,
-            to = member.hostname,
-            "this node cannot do a primary's job, and ends its lease"
-        );
-        // Raft on this node learns of the next epoch only once it can write.
-        let has_taken_over = async {
-            let has_role = |overview: Overview| overview.is_primary && overview.epoch > epoch;
-            while !self.peers.overview(&member.url).await.is_ok_and(has_role) {
-                #[expect(clippy::disallowed_methods, reason = "polls other nodes")]
-                tokio::time::sleep(LOOK).await;
-            }
-        };
-        tokio::select! {
-            transferred = self.election.give_up(epoch, self.cluster.transfer(to)) => {
-                transferred.context("transfer the lead")
-            }
-            () = has_taken_over => Ok(()),
         }
     }
 }

@@ -4,41 +4,38 @@
 //! the other node is close ─▶ revoke writes ─▶ it catches up ─▶ it leads ─▶ this node is a replica
 //!                                              └─ not in time ─▶ programs write here again
 //! ```
+//! `protocol::role` orders the steps. This file prepares a handoff, and `steps` performs the rest.
 
 pub mod fittest;
 pub(crate) mod give_away;
-pub(crate) mod holds;
 pub(crate) mod leaving;
 pub(crate) mod placement;
 pub(crate) mod promote_at_start;
+mod steps;
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use litefs_consensus::{Cluster, NodeId, View};
 use litefs_ltx::{Checksum, Pos};
 
-use self::holds::Holds;
+use self::steps::Run;
 use crate::election::{Election, POLL, peer};
 use crate::peers::Peers;
 use crate::ports::Ports;
 use crate::primary_programs::Pace;
-use crate::roles::Roles;
+use crate::role::Roles;
 use crate::voters::{Occasion, Review, Voters};
-use litefs_base::timeouts::{DRAIN, REVOKE_ALL};
-use litefs_base::wait::{Wait, WaitError};
+use litefs_base::wait::Wait;
 use litefs_db::NodeContext;
 use litefs_db::range::Applied;
 use litefs_protocol::placement::{Voter, best};
+use litefs_protocol::role::{Action, Event, Outcome, Refusal, Request, Ticket};
 use litefs_protocol::timing::{FENCE_PATIENCE, HANDOFF_PATIENCE};
 use litefs_rpc::cluster::{Peer, show_id};
 use litefs_store::Store;
 use litefs_stream::replicas::Replicas;
-
-/// How long the stream may take to send `Decided` for the last commit.
-const DECIDED: Duration = Duration::from_millis(20);
 
 /// Gives the role of the primary away.
 pub struct Handoff {
@@ -51,64 +48,73 @@ pub struct Handoff {
     pub(crate) roles: Arc<Roles>,
     pub(crate) replicas: Arc<Replicas>,
     pub(crate) voters: Arc<Voters>,
-    /// Allows one handoff at a time. Order: first.
-    pub(crate) handing_over: tokio::sync::Mutex<()>,
-    pub(crate) holds: Holds,
+}
+
+/// Ends a preparation that has failed, also by a panic.
+struct Preparing<'a>(&'a Roles, Ticket);
+
+impl Drop for Preparing<'_> {
+    fn drop(&mut self) {
+        self.0.tell(Event::Stepped(self.1, Outcome::Failed));
+    }
 }
 
 impl Handoff {
-    /// Keeps the role on this node, once it has it, until the result is dropped.
-    pub fn hold(&self) -> Box<dyn Send + Sync> {
-        Box::new(self.holds.take())
-    }
-
-    /// Returns whether a command or a deploy keeps the role here.
-    pub fn is_held(&self) -> bool {
-        self.holds.any()
-    }
-
     /// Gives the role to another voter: no commit is lost, and programs wait for a moment.
     ///
     /// # Errors
     /// The handoff failed, and the error says why.
     pub(crate) async fn hand_over(self: &Arc<Self>, to: Option<NodeId>) -> anyhow::Result<Peer> {
-        // The handoff goes on even if the client disconnects, because writers wait until it ends.
-        let this = self.clone();
-        let handing = tokio::spawn(async move {
-            let _one = this.handing_over.lock().await;
-            this.hand_over_now(to, Pace::Brisk).await
-        });
-        handing.await?
+        self.request(Request::Forced, to, Pace::Brisk).await
     }
 
     /// Like [`hand_over`](Handoff::hand_over), but returns `None` while a command holds the role.
     pub(crate) async fn hand_over_unless_held(
         self: &Arc<Self>,
+        request: Request,
         to: Option<NodeId>,
         pace: Pace,
     ) -> anyhow::Result<Option<Peer>> {
-        let this = self.clone();
-        let handing = tokio::spawn(async move {
-            let _one = this.handing_over.lock().await;
-            match this.holds.any() && this.node.is_primary() {
-                true => Ok(None),
-                false => this.hand_over_now(to, pace).await.map(Some),
-            }
-        });
-        handing.await?
+        match self.request(request, to, pace).await {
+            Err(error) if error.downcast_ref() == Some(&Refusal::Held) => Ok(None),
+            handed => handed.map(Some),
+        }
     }
 
-    /// The caller holds `handing_over`.
-    async fn hand_over_now(
+    async fn request(
         self: &Arc<Self>,
+        request: Request,
         to: Option<NodeId>,
         pace: Pace,
     ) -> anyhow::Result<Peer> {
-        let (node, turn) = (&self.node, self.roles.turn());
-        anyhow::ensure!(node.is_primary(), "this node is not the primary");
+        // The handoff goes on even if the client disconnects, because writers wait until it ends.
+        let this = self.clone();
+        tokio::spawn(async move { this.hand_over_now(request, to, pace).await }).await?
+    }
+
+    async fn hand_over_now(
+        self: &Arc<Self>,
+        request: Request,
+        to: Option<NodeId>,
+        pace: Pace,
+    ) -> anyhow::Result<Peer> {
+        let Some(Action::Step(ticket)) = self.roles.ask(Event::HandOver(request)).await? else {
+            unreachable!("a handoff begins with a step");
+        };
+        let (_preparing, epoch) = (Preparing(&self.roles, ticket), ticket.epoch);
+        if request == Request::UnlessBusy {
+            // A handoff ends loans, and a commit on its way fails then.
+            let (roles, patience) = (self.roles.clone(), HANDOFF_PATIENCE + self.peers.slack());
+            let are_back = tokio::task::spawn_blocking(move || roles.await_loans(patience)).await?;
+            anyhow::ensure!(are_back, "a program on another node is writing");
+        }
         if !self.ports.condition().has_ill_disk() {
+            let saving = async {
+                let _one = self.voters.home.saving.lock().await;
+                self.voters.home.save().await
+            };
             // Lost counts only delay a move of the home.
-            let _ = tokio::time::timeout(HANDOFF_PATIENCE, self.voters.home.save()).await;
+            let _ = tokio::time::timeout(HANDOFF_PATIENCE, saving).await;
         }
         let to = match to {
             None => fittest::find(self).await.map(|(id, _)| id),
@@ -116,7 +122,6 @@ impl Handoff {
         };
         let _review = self.give_vote(to).await?;
         let view = self.cluster.view();
-        let epoch = node.role.epoch.load(Ordering::Acquire);
         // The other node may still be connecting, after a recent change of the primary.
         let mut wait = self.wait_for_replicas(epoch, FENCE_PATIENCE);
         let to = loop {
@@ -139,27 +144,14 @@ impl Handoff {
             .stop_for_handoff(pace, &self.ports)
             .await;
         let began = Instant::now();
-        node.role.is_draining.store(true, Ordering::Release);
-        let drained = self.drain(epoch, to, is_close).await;
-        let handed = match drained {
-            Ok(()) => {
-                let transfer = self.cluster.transfer_drained(to);
-                let transferred = self.election.give_up(epoch, transfer).await;
-                transferred.context("transfer the lead")
-            }
-            Err(error) if self.is_fault_of_disk(&error) => {
-                self.hand_over_what_is_logged(epoch, to).await
-            }
-            Err(error) => Err(error),
+        let run = Run {
+            handoff: self.clone(),
+            to,
+            is_close,
         };
-        node.role.is_draining.store(false, Ordering::Release);
-        if let Err(error) = handed {
-            let this = self.clone();
-            tokio::task::spawn_blocking(move || this.take_back(turn, epoch)).await?;
-            return Err(error);
-        }
-        let roles = self.roles.clone();
-        tokio::task::spawn_blocking(move || roles.demote(turn, HANDOFF_PATIENCE)).await?;
+        let (handed, ending) = run.after(Event::Stepped(ticket, Outcome::Done)).await;
+        ending.await?;
+        handed?;
         tracing::info!(
             to = member.hostname,
             elapsed_ms = began.elapsed().as_millis(),
@@ -238,29 +230,6 @@ impl Handoff {
         Ok(Some(review))
     }
 
-    /// Programs write again in an epoch that was not given away after all.
-    fn take_back(&self, turn: u64, epoch: u64) {
-        let leased_epoch = || self.election.epoch_of_lease();
-        let mut goes_on = true;
-        let mut all = self.store.all();
-        let doubtful = self.roles.doubtful.lock();
-        // Databases in doubt stay read-only until a quorum has their last commit.
-        all.retain(|db| !doubtful.iter().any(|(other, _)| Arc::ptr_eq(db, other)));
-        drop(doubtful);
-        for db in all {
-            match self.roles.reopen(epoch, leased_epoch, [&db]) {
-                Ok(is_open) => goes_on &= is_open,
-                Err(error) => self.roles.leave_closed(&db, &error),
-            }
-        }
-        if goes_on {
-            self.roles.watcher.take_in(&self.store);
-        } else if self.election.is_primary_in(epoch) {
-            // If the lease comes back, a new takeover opens all databases.
-            self.roles.demote(turn, Duration::ZERO);
-        }
-    }
-
     pub(super) fn choose(&self, view: &View, to: Option<NodeId>) -> anyhow::Result<NodeId> {
         let connected = self.replicas.connected();
         if let Some(to) = to {
@@ -302,7 +271,7 @@ impl Handoff {
     /// # Errors
     /// That takes longer than a few round trips and a second.
     pub(super) async fn until_close_behind(&self, to: NodeId) -> anyhow::Result<()> {
-        let epoch = self.node.role.epoch.load(Ordering::Acquire);
+        let epoch = self.node.epoch();
         let mut wait = self.wait_for_replicas(epoch, HANDOFF_PATIENCE);
         let all = self.store.all();
         let positions: Vec<Pos> = all.iter().map(|db| db.pos()).collect();
@@ -313,75 +282,6 @@ impl Handoff {
                 && !(self.replicas.acked(db.name()).iter()).any(|a| a.0 == to && has_it(a.1))
             {
                 anyhow::ensure!(wait.next().await.is_ok(), "it is behind in {}", db.name());
-            }
-        }
-        Ok(())
-    }
-
-    /// Ends writing here, and waits for the other node to have all. If that node `is_close` behind,
-    /// a majority will do for a `quorum` commit.
-    async fn drain(self: &Arc<Self>, epoch: u64, to: NodeId, is_close: bool) -> anyhow::Result<()> {
-        let this = self.clone();
-        let revoked = tokio::task::spawn_blocking(move || {
-            let patience = HANDOFF_PATIENCE + this.peers.slack();
-            this.roles.await_loans(patience);
-            if let Some(loans) = this.roles.loans.get() {
-                loans.recall();
-            }
-            let leased_epoch = || this.election.epoch_of_lease();
-            this.roles.revoke_all(epoch, leased_epoch, REVOKE_ALL)
-        });
-        revoked.await??;
-        let began = Instant::now();
-        let signals = [&self.replicas.changed, &self.node.gates().news.changed];
-        let mut wait = Wait::on(signals)
-            .within(DRAIN)
-            .in_role(self.ports.role_in(epoch));
-        wait.look_at(began + DECIDED);
-        for db in self.store.all() {
-            let (pos, end) = (db.pos(), db.logged_pos());
-            if end.txid.0 == 0 {
-                continue;
-            }
-            // The other node never hears of a database that was removed before it joined.
-            let is_removed = pos == end && pos.post_apply_checksum == Checksum::EMPTY;
-            let has_all = |applied: &Applied| {
-                applied.pos == pos && (pos == end || applied.durable == end)
-                    || is_removed && applied.pos == Pos::ZERO
-            };
-            loop {
-                let acked = self.replicas.acked(db.name());
-                let applied = acked.iter().find(|it| it.0 == to).map(|it| it.1);
-                // Responses that wait here would fail if this node stopped after the handoff.
-                let is_confirmed = !db.gate().is_ahead();
-                if is_confirmed
-                    && applied.is_some_and(|applied| {
-                        // The node shows the last commit once `Decided` arrives. This does not wait
-                        // a round trip to hear so: without `Decided`, the node asks a majority
-                        // itself. A gated commit has no `Decided`.
-                        let is_decided = db.gate().is_on() || began.elapsed() >= DECIDED;
-                        has_all(&applied) || applied.durable == end && is_decided
-                    })
-                {
-                    break;
-                }
-                // The node's fence finds a commit that a majority has. Its own acknowledgement may
-                // take far longer than the commit takes to get there.
-                if is_close
-                    && began.elapsed() >= DECIDED
-                    && self.election.quorum.is_on_majority(&db, end)
-                {
-                    break;
-                }
-                match wait.next().await {
-                    Ok(()) => {}
-                    Err(WaitError::RoleLost) => anyhow::bail!("the epoch ended"),
-                    Err(WaitError::TimedOut) => anyhow::bail!(
-                        "{} did not reach {pos} on node {} within {DRAIN:?}",
-                        db.name(),
-                        show_id(to)
-                    ),
-                }
             }
         }
         Ok(())

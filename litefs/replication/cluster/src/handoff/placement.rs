@@ -10,7 +10,6 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use litefs_consensus::NodeId;
@@ -20,6 +19,7 @@ use crate::election::{Arrival, Election, LOOK};
 use crate::primary_programs::Pace;
 use litefs_base::wait::Wait;
 use litefs_protocol::placement::{Move, Voter, choose};
+use litefs_protocol::role::Request;
 use litefs_protocol::timing::HANDOFF_PATIENCE;
 use litefs_rpc::cluster::{Overview, show_id};
 use litefs_store::admission::Fitness;
@@ -66,7 +66,7 @@ pub(crate) async fn run(handoff: Arc<Handoff>) {
     let (mut founded_in, mut known) = (None, Vec::new());
     loop {
         litefs_base::clock::next_second().await;
-        let turn = handoff.roles.turn();
+        let turn = handoff.node.role.now().turn().no;
         if tend_home(&handoff).await {
             founded_in = Some(turn);
         }
@@ -152,10 +152,13 @@ async fn tend_home(handoff: &Handoff) -> bool {
         home.forget();
         return false;
     }
-    // A new entry in Raft's log would keep the successor from winning at once.
-    let Ok(_no_handoff) = handoff.handing_over.try_lock() else {
+    let Ok(_one) = home.saving.try_lock() else {
         return false;
     };
+    // A new entry in Raft's log would keep the successor from winning at once.
+    if handoff.node.role.now().ticket().is_some() {
+        return false;
+    }
     // After a failure the next round sets the home again. The counts of that hour may be lost.
     let tended = tokio::time::timeout(HANDOFF_PATIENCE, home.tend()).await;
     matches!(tended, Ok(Ok(true)))
@@ -170,7 +173,7 @@ fn connected(handoff: &Handoff) -> Vec<NodeId> {
 }
 
 fn better_voter(handoff: &Handoff, others: impl Iterator<Item = NodeId>) -> Option<Move> {
-    if !handoff.node.is_primary() || handoff.holds.any() {
+    if !handoff.node.is_primary() || handoff.node.role.now().is_held() {
         return None;
     }
     let view = handoff.cluster.view();
@@ -217,28 +220,13 @@ async fn carry_out(handoff: &Arc<Handoff>, to: Move) -> anyhow::Result<bool> {
     // Programs cannot write while a handoff waits for a voter that is far behind.
     handoff.until_close_behind(to.voter()).await?;
     let _rest = handoff.roles.programs.finish_work(Pace::Patient).await;
-    handoff.roles.stops_lending.store(true, Ordering::Release);
-    let moved = move_unless_lent(handoff, to, &member.hostname).await;
-    (handoff.roles.stops_lending).store(false, Ordering::Release);
-    handoff.node.hooks.role_changed.notify(); // borrowers wait for the outcome
-    moved.map(|()| true)
-}
-
-/// A handoff ends loans, and a commit on its way fails then. Nobody has asked for this move, so it
-/// waits for a moment without loans.
-async fn move_unless_lent(handoff: &Arc<Handoff>, to: Move, name: &str) -> anyhow::Result<()> {
-    let roles = handoff.roles.clone();
-    let patience = HANDOFF_PATIENCE + handoff.peers.slack();
-    let are_back = tokio::task::spawn_blocking(move || roles.await_loans(patience)).await?;
-    anyhow::ensure!(are_back, "a program on another node is writing");
     let why = match to {
         Move::Preferred(_) => "its region or priority is preferred",
         Move::Home(_) => "it is in the home region",
         Move::Nearer(_) => "it reaches a majority sooner",
     };
-    tracing::info!(to = name, why, "moving the primary's role");
-    handoff
-        .hand_over_unless_held(Some(to.voter()), Pace::Patient)
-        .await?;
-    Ok(())
+    tracing::info!(to = member.hostname, why, "moving the primary's role");
+    let moving =
+        handoff.hand_over_unless_held(Request::UnlessBusy, Some(to.voter()), Pace::Patient);
+    moving.await.map(|_| true)
 }

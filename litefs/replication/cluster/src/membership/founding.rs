@@ -44,7 +44,7 @@ impl Members {
         let (election, roles) = (election.clone(), self.follower.roles.clone());
         tokio::task::spawn_blocking(move || {
             election.ports.data_dir.set_founding(None)?;
-            roles.founded();
+            roles.tell(litefs_protocol::role::Event::Founded);
             election.quorum.confirm_all();
             Ok(())
         })

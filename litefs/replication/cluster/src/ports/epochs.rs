@@ -17,7 +17,7 @@ pub struct Epochs {
     store: Arc<Store>,
     data_dir: DataDir,
     /// The highest epoch seen. A thread holds the read lock while it applies data of an epoch, so
-    /// nothing older arrives after a fence. Order: after `Roles::changing`, before `Lender::taking`
+    /// nothing older arrives after a fence. Order: after a `Permit`, before `Lender::taking`
     /// and the locks of the databases.
     pub seen: RwLock<u64>,
     /// Epoch of the primary that is followed.

@@ -13,7 +13,7 @@ mod sink;
 mod source;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 
 use litefs_ltx::Pos;
 use parking_lot::Mutex;
@@ -57,17 +57,18 @@ pub struct Ports {
     pub ready: watch::Sender<bool>,
     pub is_connected: AtomicBool,
     /// Announces each change of the primary.
-    pub role: watch::Sender<RoleNow>,
+    pub primary: watch::Sender<KnownPrimary>,
 }
 
-/// The primary, as far as this node knows.
+/// The cluster's primary, as far as this node knows.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct RoleNow {
-    pub is_primary: bool,
+pub struct KnownPrimary {
+    /// `RoleState::announced_epoch`. Only the driver of the role writes it.
+    pub here_in: Option<u64>,
     /// Host name of another node that is followed.
     pub followed: Option<String>,
     /// Newest epoch heard of.
-    pub epoch: u64,
+    pub newest_epoch: u64,
     /// How often this node became primary, or ceased to be.
     pub change_count: u64,
 }
@@ -116,11 +117,11 @@ impl Ports {
             filter,
             ready: watch::Sender::new(is_primary),
             is_connected: AtomicBool::new(false),
-            role: watch::Sender::new(RoleNow {
-                is_primary,
+            primary: watch::Sender::new(KnownPrimary {
+                here_in: is_primary.then_some(STATIC_EPOCH),
                 followed: None,
                 change_count: 0,
-                epoch: match is_primary {
+                newest_epoch: match is_primary {
                     true => STATIC_EPOCH,
                     false => data_dir.epoch(),
                 },
@@ -161,7 +162,7 @@ impl Ports {
         if epoch > *seen {
             (self.data_dir.set_epoch(epoch)).map_err(not_written("epoch"))?;
             *seen = epoch;
-            self.change_role(|role| role.epoch = role.epoch.max(epoch));
+            self.announce(|known| known.newest_epoch = known.newest_epoch.max(epoch));
         }
         Ok(())
     }
@@ -195,9 +196,7 @@ impl Ports {
 
     /// Returns the epoch in which this node is the primary, if it is.
     pub fn primary_epoch(&self) -> Option<u64> {
-        self.node
-            .is_primary()
-            .then(|| self.node.role.epoch.load(Ordering::Acquire))
+        self.node.role.now().primary_epoch()
     }
 
     /// Returns the role of the primary of an epoch, for a wait that is useless without it.
@@ -208,17 +207,23 @@ impl Ports {
         }
     }
 
-    /// Announces a change of the role.
-    pub(crate) fn change_role(&self, change: impl FnOnce(&mut RoleNow)) {
-        self.role.send_if_modified(|role| {
-            let before = role.clone();
-            change(role);
-            if before.is_primary != role.is_primary {
-                role.change_count += 1;
-            }
-            before != *role
+    /// Announces news of the primary.
+    fn announce(&self, change: impl FnOnce(&mut KnownPrimary)) {
+        self.primary.send_if_modified(|known| {
+            let before = known.clone();
+            change(known);
+            before != *known
         });
         self.node.hooks.role_changed.notify();
+    }
+
+    /// Announces that this node has become the primary of an epoch, or has ceased to be.
+    pub(crate) fn announce_own(&self, here_in: Option<u64>) {
+        self.announce(|known| {
+            known.here_in = here_in;
+            known.change_count += 1;
+            known.followed.take_if(|_| here_in.is_some());
+        });
     }
 
     /// Returns the databases whose commits should wait and do not: programs opened their WALs
@@ -278,7 +283,7 @@ impl Ports {
     /// the epoch, which can take as long as installing a snapshot, or as a disk hangs.
     pub fn newest_epoch(&self) -> u64 {
         let seen = self.epochs.seen.try_read();
-        seen.map_or_else(|| self.role.borrow().epoch, |seen| *seen)
+        seen.map_or_else(|| self.primary.borrow().newest_epoch, |seen| *seen)
     }
 }
 

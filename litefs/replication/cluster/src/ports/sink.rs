@@ -584,9 +584,9 @@ impl Sink for StoreSink {
         self.epochs.followed.store(primary.epoch, Ordering::Release);
         self.ports.is_connected.store(true, Ordering::Release);
         self.ports.lag.set_primary(Some(primary.hostname.clone()));
-        self.ports.change_role(|role| {
-            if !role.is_primary {
-                role.followed = Some(primary.hostname.clone());
+        self.ports.announce(|known| {
+            if known.here_in.is_none() {
+                known.followed = Some(primary.hostname.clone());
             }
         });
         self.node.invalidate_name(".primary".as_ref());

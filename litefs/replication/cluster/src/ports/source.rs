@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -88,7 +87,7 @@ impl StoreSource {
             ));
         }
         // INV-UNDO-3: a replica skips the commits that a deploy has undone.
-        let epoch = self.node.role.epoch.load(Ordering::Acquire);
+        let epoch = self.node.epoch();
         let skipped_after = match self.node.hooks.savepoint.shortcut(name, epoch) {
             Some(Shortcut { from, range, .. }) if from == after => {
                 return match range {
@@ -144,7 +143,7 @@ impl StoreSource {
             .ports
             .admission()
             .stream_ends()
-            .filter(|_| self.may_resume(self.node.role.epoch.load(Ordering::Acquire)))?;
+            .filter(|_| self.may_resume(self.node.epoch()))?;
         let end = withheld.of(name);
         let is_past = match self.store.get(name.as_str()) {
             Some(db) => db.log().end_pos().txid.max(db.logged_pos().txid) > end.txid,
@@ -265,9 +264,7 @@ impl Source for StoreSource {
         };
         Wants {
             // A commit in doubt is synced also if the durability has changed since.
-            sync: wait.is_some()
-                || self.node.is_gated(db)
-                || self.node.role.has_doubts.load(Ordering::Acquire),
+            sync: wait.is_some() || self.node.is_gated(db) || self.node.role.now().is_in_doubt(),
             hides_last: wait.is_some_and(|wait| wait.hides(db)) && !stays_gated(),
         }
     }

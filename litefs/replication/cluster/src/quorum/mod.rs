@@ -144,10 +144,7 @@ impl Quorum {
 
     /// Confirms the commits of a gated database that a majority has. It waits for no disk.
     pub(super) fn confirm(&self, db: &Db) {
-        let (epoch, me) = (
-            self.node.role.epoch.load(Ordering::Acquire),
-            self.node.node_id,
-        );
+        let (epoch, me) = (self.node.epoch(), self.node.node_id);
         db.gate().confirm(epoch, |is_ours| {
             let acks = &mut self.known.lock().acks;
             acks.newest_on_majority(epoch, db.name(), me, is_ours, |nodes| {
@@ -176,7 +173,7 @@ impl Quorum {
     /// Returns whether a majority has a commit of a `quorum` database on disk. It waits for no
     /// disk.
     pub(super) fn is_on_majority(&self, db: &Db, pos: Pos) -> bool {
-        let epoch = self.node.role.epoch.load(Ordering::Acquire);
+        let epoch = self.node.epoch();
         let here = db.log().is_synced();
         self.hides(db.name()) && {
             let acks = &mut self.known.lock().acks;
@@ -250,7 +247,7 @@ impl Quorum {
     /// Waits until the commit may be reported to the program as successful. Returns false if the
     /// commit is in doubt.
     fn wait_for_majority(&self, db: &dyn LoggedDb, pos: Pos) -> bool {
-        let epoch = self.node.role.epoch.load(Ordering::Acquire);
+        let epoch = self.node.epoch();
         let (base, snapshot_len) = db.base_and_len();
         let snapshot_time = snapshot_time(snapshot_len);
         let begin = Instant::now();
@@ -429,7 +426,7 @@ impl CommitWait for Quorum {
         if !self.waits(db.name()) {
             return true;
         }
-        let epoch = self.node.role.epoch.load(Ordering::Acquire);
+        let epoch = self.node.epoch();
         let has_majority = |here| {
             let acks = &mut self.known.lock().acks;
             self.has_majority(acks, epoch, db.name(), pos.txid, |p| p == pos, here)

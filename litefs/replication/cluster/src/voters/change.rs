@@ -1,7 +1,6 @@
 //! Changes the voters without losing a commit (INV-QUORUM-4).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
@@ -32,7 +31,7 @@ impl Voters {
     ) -> anyhow::Result<()> {
         let _one = self.changing.lock().await;
         let ids: BTreeSet<NodeId> = goal.keys().copied().collect();
-        let epoch = self.node.role.epoch.load(Ordering::Acquire);
+        let epoch = self.node.epoch();
         self.election.quorum.expect_voters(Some(ids.clone()));
         let caught_up = self.until_caught_up(epoch, &goal).await;
         let is_begun = caught_up.is_ok();

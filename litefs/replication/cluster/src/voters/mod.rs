@@ -11,7 +11,6 @@ pub(crate) mod joining;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
@@ -98,7 +97,7 @@ pub(crate) struct Voters {
     pub(crate) joining: Arc<Joining>,
     pub(crate) identity: Arc<Identity>,
     pub(crate) home: Arc<Keeper>,
-    /// Allows one review of the members at a time. Order: after `Handoff::handing_over`.
+    /// Allows one review of the members at a time. Order: first.
     pub(crate) review: tokio::sync::Mutex<Review>,
     /// Allows one change of the voters at a time. Order: after `review`.
     pub(crate) changing: tokio::sync::Mutex<()>,
@@ -309,7 +308,7 @@ impl Voters {
     }
 
     fn has_caught_up(&self, node: &Overview) -> bool {
-        let epoch = self.node.role.epoch.load(Ordering::Acquire);
+        let epoch = self.node.epoch();
         // Release 0d54981 does not tell of its process.
         let is_ready = node.process.as_ref().is_none_or(|process| process.is_ready);
         node.is_witness || node.accepted_epoch == epoch && is_ready

@@ -88,7 +88,7 @@ impl Fixture {
         let path = |name| self.dir.path().join(name);
         let node = NodeContext::new(path("files"), path("dbs"), path("mnt"));
         if is_primary {
-            node.role.kind.set(crate::RoleKind::Primary);
+            node.role.view.publish(crate::RoleState::primary(0));
         }
         let name = "a.db".parse().unwrap();
         let db = Arc::new(Db::open(Arc::new(node), name, self.meta(), trust).unwrap());

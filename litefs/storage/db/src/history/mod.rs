@@ -154,7 +154,7 @@ impl History {
     pub(super) fn meta_here(&self, inner: &Content) -> RecordMeta {
         let page_size = inner.page_size.unwrap_or(PageSize::DEFAULT);
         RecordMeta {
-            epoch: self.files.node.role.epoch.load(Ordering::Acquire),
+            epoch: self.files.node.epoch(),
             pre_apply_checksum: inner.pos.post_apply_checksum,
             timestamp_ms: self.status.published.lock().timestamp_ms,
             wal: inner.cursor,

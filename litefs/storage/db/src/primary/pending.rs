@@ -25,7 +25,6 @@
 use std::fs::{File, Metadata};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
-use std::sync::atomic::Ordering;
 
 use litefs_ltx::Pos;
 use litefs_sqlite_format::wal::{
@@ -297,7 +296,7 @@ impl Primary<'_> {
         }
         inner.set_last_commit(LastCommit::InDoubt { before });
         self.take_back(inner);
-        self.node.role.has_doubts.store(true, Ordering::Release);
+        self.node.role.view.report_doubt();
     }
 
     /// Leaves a logged commit in doubt, because its quorum was late or its write failed. `before`
@@ -319,7 +318,7 @@ impl Primary<'_> {
         if let Err(error) = self.files.undo_in_file(self.log) {
             tracing::error!(db = %self.name, error = litefs_base::chain(&error), "undo a transaction in doubt; its program will");
         }
-        self.node.role.has_doubts.store(true, Ordering::Release);
+        self.node.role.view.report_doubt();
     }
 
     /// Notes that a program is about to write a logged commit. `before` is the position before it.

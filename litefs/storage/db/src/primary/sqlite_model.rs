@@ -124,7 +124,7 @@ fn sums_of(pages: &BTreeMap<u32, Vec<u8>>) -> PageChecksums {
 impl Writer {
     pub(crate) fn new(dir: &Path, kind: Kind) -> Writer {
         let node = NodeContext::new(dir.join("files"), dir.join("metas"), dir.join("mnt"));
-        node.role.kind.set(crate::RoleKind::Primary);
+        node.role.view.publish(crate::RoleState::primary(0));
         node.mount
             .passthrough
             .store(kind.shares_index, Ordering::Release);

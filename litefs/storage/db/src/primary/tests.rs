@@ -476,7 +476,7 @@ fn a_comparison_just_before_a_rename_does_not_turn_the_new_file_into_damage() {
         dir.path().join("metas"),
         dir.path().join("mnt"),
     );
-    node.role.kind.set(crate::RoleKind::Primary);
+    node.role.view.publish(crate::RoleState::primary(0));
     fs::create_dir_all(&node.dirs.files).unwrap();
     // Both files have the same first page.
     let make = |name: &str, value: u8| {
@@ -516,7 +516,7 @@ fn comparisons_around_the_removal_of_a_wal_do_not_hide_the_undo() {
     let dir = tempfile::tempdir().unwrap();
     let [files, metas, mount] = ["files", "dbs", "mnt"].map(|name| dir.path().join(name));
     let node = NodeContext::new(files.clone(), metas.clone(), mount);
-    node.role.kind.set(crate::RoleKind::Primary);
+    node.role.view.publish(crate::RoleState::primary(0));
     fs::create_dir_all(&files).unwrap();
     let source = rusqlite::Connection::open(dir.path().join("a.db")).unwrap();
     let sql = "PRAGMA journal_mode=wal; CREATE TABLE t(v); PRAGMA wal_checkpoint; \

@@ -157,7 +157,7 @@ pub(crate) fn commit_after_the_fence(seed: u64) -> Option<String> {
         let late = [Thread::Roles, Thread::Loop].map(|it| (it, commit_at + FAILOVER));
         world.node(id).delays.stalled.extend(late);
     }
-    world.give_up(old, epoch, winner, true);
+    world.drive_role(old, crate::role::Event::PassOn { epoch }, winner);
     world.run_until(commit_at + 2 * FAILOVER);
     world.failure.take()
 }

@@ -85,7 +85,7 @@ impl Chaos {
         world.run_until(late - 100 * MS);
         world.set_paused(old, true, false);
         let mut nodes = world.nodes.values();
-        let Some(new) = nodes.find(|it| it.id != old && it.process.is_primary) else {
+        let Some(new) = nodes.find(|it| it.id != old && it.process.is_primary()) else {
             return;
         };
         let new = new.id;

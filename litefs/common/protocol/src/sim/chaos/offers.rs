@@ -93,7 +93,7 @@ pub(crate) fn loses_a_response(seed: u64, drill: Drill) -> Option<bool> {
     world.net.frozen.clear();
     wait(world, 2_500);
     let mut running = world.nodes.values().filter(|it| it.is_up && !it.is_paused);
-    let next = running.find(|it| it.process.is_primary)?.id;
+    let next = running.find(|it| it.process.is_primary())?.id;
     world.write(next, db, MS);
     wait(world, 300);
     let is_released = (world.counts.keys()).any(|it| it.starts_with("early responses released"));

@@ -53,13 +53,15 @@ impl Chaos {
         let mut busy_at = self.world.now;
         self.wait_until("the votes come to rest", |Chaos { world, .. }| {
             let up = || world.nodes.values().filter(|node| node.is_up);
-            let primary = up().find(|node| node.process.is_primary).filter(|primary| {
-                let agreed = (primary.process.epoch, primary.raft.last());
-                primary.process.change.is_none()
-                    && primary.raft.sets().len() == 1
-                    && (primary.raft.voters().iter()).all(|id| world.can_reach(primary.id, *id))
-                    && up().all(|node| (node.disk.accepted, node.raft.last()) == agreed)
-            });
+            let primary = up()
+                .find(|node| node.process.is_primary())
+                .filter(|primary| {
+                    let agreed = (primary.process.epoch(), primary.raft.last());
+                    primary.process.change.is_none()
+                        && primary.raft.sets().len() == 1
+                        && (primary.raft.voters().iter()).all(|id| world.can_reach(primary.id, *id))
+                        && up().all(|node| (node.disk.accepted, node.raft.last()) == agreed)
+                });
             if primary.is_none() {
                 busy_at = world.now;
             }
@@ -234,7 +236,7 @@ impl Chaos {
         self.world.fleet().successor = Some(to);
         self.come_to_rest()?;
         self.wait_until("a standby gets the role", |Chaos { world, .. }| {
-            let primary = world.nodes.values().find(|it| it.process.is_primary)?;
+            let primary = world.nodes.values().find(|it| it.process.is_primary())?;
             if primary.id != to && primary.process.change.is_none() {
                 world.hand_over(primary.id, to);
             }

@@ -42,7 +42,7 @@ impl Chaos {
     /// All nodes stop in any order. Some start again in any order, and the others stay asleep.
     fn sleep_together(&mut self) {
         let mut nodes = self.world.nodes.values();
-        if !nodes.any(|node| node.is_up && node.process.is_primary) {
+        if !nodes.any(|node| node.is_up && node.process.is_primary()) {
             return;
         }
         self.world.count("sleeps of all nodes");

@@ -62,7 +62,7 @@ impl Chaos {
         };
         let agreed = (primary.raft.term, primary.raft.last());
         primary.id != id
-            && primary.process.is_primary
+            && primary.process.is_primary()
             && primary.process.change.is_none()
             && (primary.raft.voters().iter().chain([&id]))
                 .all(|id| self.world.nodes.contains_key(id))
@@ -171,7 +171,7 @@ impl Chaos {
         self.world.net.frozen.clear();
         self.pass(GIVE_AWAY - MS);
         let mut others = self.world.nodes.values().filter(|node| node.id != primary);
-        if !others.any(|node| node.process.is_primary) {
+        if !others.any(|node| node.process.is_primary()) {
             (self.world.failure).get_or_insert(format!("the ill {primary} has no successor"));
         }
     }

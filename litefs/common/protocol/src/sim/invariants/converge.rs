@@ -10,7 +10,7 @@ impl Invariant for Converge {
         let primary = world
             .nodes
             .values()
-            .find(|node| node.is_up && node.process.is_primary);
+            .find(|node| node.is_up && node.process.is_primary());
         let Some(primary) = primary else {
             return Err("there is no primary".to_owned());
         };

@@ -61,7 +61,7 @@ impl Invariant for NoCommitLost {
             let mut up = world
                 .nodes
                 .values()
-                .filter(|node| node.is_up && node.process.is_primary);
+                .filter(|node| node.is_up && node.process.is_primary());
             up.any(|node| {
                 let copy = node.disk.dbs.get(&commit.db);
                 !is_exempt(world, commit) && !copy.is_some_and(|copy| copy.has(commit.id))

@@ -27,8 +27,8 @@ fn history_of(node: &Node) -> Option<u64> {
         && process.stream.is_caught_up
         && !process.stream.has_own
         && node.disk.accepted == process.stream.followed;
-    match process.is_primary {
-        true => Some(process.epoch),
+    match process.is_primary() {
+        true => Some(process.epoch()),
         false => is_caught_up.then_some(process.stream.followed),
     }
 }
@@ -79,10 +79,10 @@ impl Invariant for NoSilentFork {
 impl NoSilentFork {
     fn note_late_writers(&mut self, node: &Node) {
         let late = self.written_late.entry(node.id).or_default();
-        if node.process.demotions.is_empty() {
+        if node.process.demotions.is_empty() && !node.process.role.is_changing() {
             late.clear();
         }
-        if !node.process.is_primary {
+        if !node.process.is_primary() {
             let open = node.disk.dbs.iter().filter(|(_, copy)| copy.is_primary);
             late.extend(open.map(|(db, _)| db.clone()));
         }

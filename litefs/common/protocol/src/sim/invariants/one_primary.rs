@@ -31,15 +31,15 @@ impl Invariant for OnePrimary {
         for (id, node) in world.nodes.iter().filter(|(_, node)| node.is_up) {
             let process = &node.process;
             // Only a node with a lease counts. The lease guard steps down a little later.
-            if process.is_primary
+            if process.is_primary()
                 && !node.raft.is_lease_stale
-                && world.leased_epoch(*id) == Some(process.epoch)
+                && world.leased_epoch(*id) == Some(process.epoch())
                 && let Some(other) = primary.replace(*id)
             {
                 return Err(format!("{other} and {id} have writes open"));
             }
-            let is_settled = process.demotions.is_empty() && process.old_writer_count == 0;
-            if !process.is_primary
+            let is_settled = !process.role.is_changing() && !process.role.owes_revocation();
+            if !process.is_primary()
                 && is_settled
                 && let Some((db, _)) = node.disk.dbs.iter().find(|(_, copy)| copy.is_primary)
             {

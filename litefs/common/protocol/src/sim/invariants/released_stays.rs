@@ -52,7 +52,7 @@ impl Invariant for ReleasedStays {
 
     fn check_healed(&mut self, world: &World) -> Result<(), String> {
         let up = world.nodes.values().filter(|node| node.is_up);
-        for primary in up.filter(|node| node.process.is_primary) {
+        for primary in up.filter(|node| node.process.is_primary()) {
             let dbs = &primary.disk.dbs;
             self.are_in(world, |db, tx| dbs.get(db).is_some_and(|copy| copy.has(tx)))?;
         }

@@ -48,7 +48,7 @@ impl World {
         &mut self.loans(id).lender
     }
 
-    fn lending(&mut self, id: Id) -> &mut Lending {
+    pub(crate) fn lending(&mut self, id: Id) -> &mut Lending {
         &mut self.lender(id).lending
     }
 
@@ -182,7 +182,7 @@ impl World {
         self.capture(id, db);
         let node = &self.nodes[&id];
         let copy = node.disk.dbs.get(db)?;
-        let is_free = copy.is_primary && !copy.is_in_doubt && node.process.handoff.is_none();
+        let is_free = copy.is_primary && !copy.is_in_doubt && node.process.role.lends();
         let (pos, is_locked) = (copy.pos(), copy.is_locked());
         let epoch = asking.revokes_in.or_else(|| self.lending_epoch(id))?;
         if asking.revokes_in.take().is_none() {
@@ -218,7 +218,8 @@ impl World {
     /// Lets forms overlap without a gap, beside long polls of one page.
     fn serve_requests(&mut self, id: Id) {
         let now = self.instant(id);
-        if self.setting.forwarding == Forwarding::WithRequests && self.nodes[&id].process.is_primary
+        if self.setting.forwarding == Forwarding::WithRequests
+            && self.nodes[&id].process.is_primary()
         {
             let (page, ms) = match self.one_in(30) {
                 true => (0, 10_000),
