@@ -11,7 +11,7 @@ fn primary(at: &Path, data_keys: &str) -> Node {
     let options = Options {
         data_keys,
         // Debugging shows module paths, by which a test knows the warnings of `db`.
-        env: vec![("RUST_LOG".into(), "info,litefs::db=debug".into())],
+        env: vec![("RUST_LOG".into(), "info,litefs_db=debug".into())],
         ..Options::default()
     };
     Node::primary_with(at, options)

@@ -548,8 +548,6 @@ fn source() -> String {
             let path = entry.unwrap().path();
             match path.is_dir() {
                 true => dirs.push(path),
-                // Its names of crates look like those of metrics.
-                false if path.ends_with("former_names.rs") => {}
                 false => source.push_str(&fs::read_to_string(path).unwrap_or_default()),
             }
         }

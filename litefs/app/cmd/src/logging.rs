@@ -1,7 +1,5 @@
 //! Where log events go, and which: set up once, from section `log` and `RUST_LOG`.
 
-mod former_names;
-
 use litefs_base::recent_lines::{RECENT, Source};
 use litefs_config::{LogFormat, LogLevel, Resolved};
 use std::{fmt, io};
@@ -142,7 +140,6 @@ fn directives(config: &Resolved, rust_log: Option<&str>) -> String {
     } else {
         ""
     };
-    let base = former_names::with_present_names(base);
     format!("{base}{fuse}")
 }
 
@@ -185,7 +182,7 @@ mod tests {
                 Some("warn"),
                 "info,litefs=debug,fuser=debug,openraft=error",
             ),
-            ("", &none, Some("litefs::db=debug"), "litefs_db=debug"),
+            ("", &none, Some("litefs_db=debug"), "litefs_db=debug"),
             (
                 "",
                 &fuse,

@@ -17,7 +17,7 @@ fn through(fates: &'static [Fate]) {
         // A reason that repeats is logged only for debugging.
         env: vec![(
             "RUST_LOG".into(),
-            "info,litefs::stream::receive=debug".into(),
+            "info,litefs_stream::receive=debug".into(),
         )],
         ..Options::default()
     };
