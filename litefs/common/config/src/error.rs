@@ -44,14 +44,6 @@ pub enum ConfigError {
         /// Line in the file, from 1.
         line: usize,
     },
-    /// A line has something that came along when it was copied.
-    #[error("line {line}: {cause}")]
-    Pasted {
-        /// Line in the file, from 1.
-        line: usize,
-        /// What it is, and what to do.
-        cause: String,
-    },
     /// A `${...}` that is not one of the known forms.
     #[error(
         "line {line}: cannot expand `{expr}`: write $NAME, ${{NAME}}, ${{NAME:-default}}, \

@@ -326,7 +326,8 @@ fn yaml(error: &yaml_serde::Error) -> ConfigError {
             problem: problem.to_owned(),
         },
         None => ConfigError::Yaml {
-            line: None,
+            // The parser's words name no place for the first character, such as a Markdown fence's.
+            line: (place == Some((1, 1)) && words.starts_with("found ")).then_some(1),
             problem: words,
         },
     }

@@ -27,7 +27,6 @@ mod if_copied;
 mod keys;
 mod layout;
 mod otlp;
-mod pasted;
 mod path_pattern;
 mod places;
 mod proxy;
@@ -134,22 +133,23 @@ pub fn load_for_command(path: Option<&Path>) -> Result<Resolved, ConfigError> {
 /// # Errors
 /// As [`load`], without the name of the file.
 pub fn parse(text: &str, overrides: &Overrides, env: &Env) -> Result<Resolved, ConfigError> {
-    pasted::parse_or_blame(text, |text| {
-        let expanded = match overrides.no_expand_env {
-            true => text.to_owned(),
-            false => unset::check(text, env).and_then(|()| expand(text, env))?,
-        };
-        let mut file = file::File::parse(&expanded)?;
-        if let Some(deploy) = &mut file.deploy {
-            deploy.is_named = file.release.as_ref().is_some_and(|it| !it.is_empty());
-        }
-        file.release = layout::release(file.release, env.get("FLY_IMAGE_REF"));
-        Resolved::from_file(file, overrides, env)
-    })
-    .map_err(|mut error| {
+    resolve(text, overrides, env).map_err(|mut error| {
         error.hide(text, env);
         error
     })
+}
+
+fn resolve(text: &str, overrides: &Overrides, env: &Env) -> Result<Resolved, ConfigError> {
+    let expanded = match overrides.no_expand_env {
+        true => text.to_owned(),
+        false => unset::check(text, env).and_then(|()| expand(text, env))?,
+    };
+    let mut file = file::File::parse(&expanded)?;
+    if let Some(deploy) = &mut file.deploy {
+        deploy.is_named = file.release.as_ref().is_some_and(|it| !it.is_empty());
+    }
+    file.release = layout::release(file.release, env.get("FLY_IMAGE_REF"));
+    Resolved::from_file(file, overrides, env)
 }
 
 /// Refuses YAML that would take long to parse, or much memory.
@@ -169,7 +169,7 @@ pub fn check_yaml_size(text: &str) -> Result<(), ConfigError> {
 
 /// Returns the keys of an expanded config file as they stand there. Only their form is checked.
 pub fn document(text: &str) -> Result<serde_json::Value, ConfigError> {
-    pasted::parse_or_blame(text, file::File::parse)?;
+    file::File::parse(text)?;
     Ok(yaml_serde::from_str(text).unwrap_or_default())
 }
 

@@ -437,3 +437,30 @@ fn deep_brackets_and_endless_files_are_refused() {
     let error = crate::read("/dev/zero".as_ref()).unwrap_err();
     assert!(litefs_base::chain(&error).contains("more than 1 MiB"));
 }
+
+#[test]
+fn a_pasted_character_is_refused_with_its_line() {
+    let env = Env::new([], "box".to_owned());
+    for (text, line) in [
+        ("```yaml\nlease:\n  type: raft\n```\n", "line 1"),
+        ("lease:\n\u{a0} type: raft\n", "line 2"),
+        ("lease:\n  ty\u{200b}pe: raft\n", "line 2"),
+    ] {
+        let error = parse(text, &Overrides::default(), &env).unwrap_err();
+        assert!(error.to_string().contains(line), "{text:?}: {error}");
+    }
+}
+
+#[test]
+fn a_number_in_quotes_is_that_number() {
+    let env = Env::new([], "box".to_owned());
+    let parsed = |text: &str| parse(text, &Overrides::default(), &env);
+    let text = "lease: {type: raft, priority: '7'}\nfuse: {threads: \"2\"}";
+    let plain = text.replace("'7'", "7").replace("\"2\"", "0x2");
+    assert_eq!(parsed(text).unwrap(), parsed(&plain).unwrap());
+    let error = parsed(&text.replace("'7'", "high")).unwrap_err();
+    assert_eq!(
+        error.to_string(),
+        "line 1: lease.priority: `high` is not a whole number"
+    );
+}

@@ -62,4 +62,4 @@ machine_has readable-secret ''
 # A file that no node accepts is no finding, but a mistake.
 printf '%s\n' '```yaml' 'lease: {type: raft}' '```' >litefs.yml
 litefs doctor 2>error || [ $? = 2 ]
-grep 'line 1: a Markdown fence' error
+grep 'litefs.yml: .*line 1' error
