@@ -145,11 +145,12 @@ fn check_credentials(input: &[u8]) -> Option<()> {
     let keys = key(input);
     let text = str::from_utf8(input)
         .ok()
-        .filter(|text| !text.contains('\0'))?;
+        .filter(|text| !text.contains(['\0', '\u{feff}']))?;
     let windows = format!("\u{feff}{}\r\n", text.replace('\n', "\r\n"));
     let tokens = Tokens::parse(text).ok();
-    assert_eq!(tokens, Tokens::parse(&windows).ok());
-    assert!(Secrets::parse(text).ok() == Secrets::parse(&windows).ok());
+    let decoded = config::decode_text(windows.as_bytes()).unwrap();
+    assert_eq!(tokens, Tokens::parse(&decoded).ok());
+    assert!(Secrets::parse(text).ok() == Secrets::parse(&decoded).ok());
     assert_eq!(keys, key(windows.as_bytes()));
     (keys.is_some() || tokens.is_some()).then_some(())
 }

@@ -11,10 +11,6 @@ impl litefs_init::Product for Litefs {
         litefs_security::random_text()
     }
 
-    fn decode(&self, bytes: &[u8]) -> Result<String, String> {
-        config::decode_text(bytes).map_err(|error| chain(&error))
-    }
-
     fn is_database(&self, path: &std::path::Path) -> bool {
         litefs_base::files::is_database(path)
     }

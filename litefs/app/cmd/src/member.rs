@@ -9,7 +9,7 @@ use std::sync::OnceLock;
 use litefs_config::{self as config, NodeUrl, SecretSource};
 use litefs_net::Dialer;
 use litefs_rpc::client::Client;
-use litefs_security::{Identity, Keys, Secrets, Security, Tokens, read_text};
+use litefs_security::{Identity, Keys, Secrets, Security, Tokens, read_text, read_variable};
 
 /// The id in a command's certificate. Nodes draw theirs at random.
 const COMMAND_ID: u64 = u64::MAX;
@@ -44,7 +44,7 @@ fn is_of_another_cluster(url: &NodeUrl, dialer: &Dialer) -> bool {
 fn member() -> Option<Dialer> {
     let text = match config::load_for_command(None).ok()?.security.secret {
         SecretSource::File(path) | SecretSource::Beside(path) => read_text(&path).ok()?,
-        SecretSource::Variable(name) => std::env::var(name).ok()?,
+        SecretSource::Variable(name) => read_variable(&name)?,
     };
     let identity = Identity {
         node_id: COMMAND_ID,

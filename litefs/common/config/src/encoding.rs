@@ -1,37 +1,18 @@
-//! Decodes a config file as editors save it: UTF-8 or UTF-16, with or without a byte order mark.
-//!
-//! The first two bytes tell the encoding, as in YAML 1.2, section 5.2 ("Character Encodings").
+//! Decodes a text file as editors save it: UTF-8, or UTF-16 with a byte order mark.
 
 use super::ConfigError;
 
-/// Returns the text of a config file, without its byte order mark.
+/// Returns the text of a file, without byte order marks.
 pub fn decode(bytes: &[u8]) -> Result<String, ConfigError> {
-    let (text, is_complete) = match bytes {
-        [0xff, 0xfe, ..] | [_, 0, ..] => utf16(bytes, u16::from_le_bytes),
-        [0xfe, 0xff, ..] | [0, _, ..] => utf16(bytes, u16::from_be_bytes),
-        _ => utf8(bytes),
-    };
-    // UTF-32 and binary files can decode without an error, but they contain NUL.
-    let valid = text.split('\0').next().unwrap_or_default();
-    if !is_complete || valid.len() < text.len() {
+    let (text, _, is_malformed) = encoding_rs::UTF_8.decode(bytes);
+    // UTF-16 without a mark, UTF-32 and binary files can decode, but they contain NUL.
+    let is_wrong = |c| c == '\0' || is_malformed && c == char::REPLACEMENT_CHARACTER;
+    if let Some((valid, _)) = text.split_once(is_wrong) {
         let line = valid.matches('\n').count() + 1;
         return Err(ConfigError::Encoding { line });
     }
-    Ok(text.trim_start_matches('\u{feff}').to_owned())
-}
-
-/// Returns the text before the first invalid byte, and whether that is the whole input.
-fn utf8(bytes: &[u8]) -> (String, bool) {
-    let text = bytes.utf8_chunks().next().map_or("", |chunk| chunk.valid());
-    (text.to_owned(), text.len() == bytes.len())
-}
-
-/// Returns the text before the first invalid unit, and whether that is the whole input.
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> (String, bool) {
-    let units = bytes.as_chunks().0.iter().copied().map(unit);
-    let text: String = char::decode_utf16(units).map_while(Result::ok).collect();
-    let is_complete = text.encode_utf16().count() * 2 == bytes.len();
-    (text, is_complete)
+    // A list of secrets or keys may be several files that `cat` has joined.
+    Ok(text.replace("\n\u{feff}", "\n"))
 }
 
 #[cfg(test)]
@@ -42,17 +23,22 @@ mod tests {
     use super::*;
     use crate::{Env, Overrides, load};
 
-    /// The six ways to save a text.
-    fn encodings(text: &str) -> Vec<Vec<u8>> {
-        let three = |text: String| {
-            let utf16 = |bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(bytes).collect();
-            [
-                utf16(u16::to_le_bytes),
-                utf16(u16::to_be_bytes),
-                text.into_bytes(),
-            ]
-        };
-        [three(text.to_owned()), three(format!("\u{feff}{text}"))].concat()
+    /// The four ways to save a text.
+    fn encodings(text: &str) -> [Vec<u8>; 4] {
+        let marked = format!("\u{feff}{text}");
+        let utf16 = |bytes: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(bytes).collect();
+        [
+            utf16(u16::to_le_bytes),
+            utf16(u16::to_be_bytes),
+            marked.as_bytes().into(),
+            text.into(),
+        ]
+    }
+
+    #[test]
+    fn joined_files_lose_all_their_marks() {
+        let joined = "\u{feff}new\r\n\u{feff}old\r\n";
+        assert_eq!(decode(joined.as_bytes()).unwrap(), "new\r\nold\r\n");
     }
 
     #[test]
@@ -70,12 +56,10 @@ mod tests {
     fn other_encodings_are_refused_with_the_line_and_the_remedy() {
         let latin1 = &b"data:\n  dir: /gr\xf6\xdfe\n"[..];
         let (utf32, truncated) = (b"\xff\xfe\0\0a\0\0\0", b"\xff\xfe\n\0a");
-        for (bytes, line) in [(latin1, 2), (utf32, 1), (truncated, 2)] {
+        for (bytes, line) in [(latin1, 2), (utf32, 1), (truncated, 2), (b"a\0", 1)] {
             assert_eq!(
                 decode(bytes).unwrap_err().to_string(),
-                format!(
-                    "line {line}: the text is neither UTF-8 nor UTF-16: save the file as UTF-8"
-                )
+                format!("line {line}: the text is not UTF-8: save the file as UTF-8")
             );
         }
     }

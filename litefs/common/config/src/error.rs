@@ -33,7 +33,7 @@ pub enum ConfigError {
         source: Box<ConfigError>,
     },
     /// The file has bytes that are not text.
-    #[error("line {line}: the text is neither UTF-8 nor UTF-16: save the file as UTF-8")]
+    #[error("line {line}: the text is not UTF-8: save the file as UTF-8")]
     Encoding {
         /// Line of the first such byte, from 1.
         line: usize,

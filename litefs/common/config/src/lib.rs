@@ -210,7 +210,7 @@ fn find(searched: &[PathBuf]) -> Result<(PathBuf, String), ConfigError> {
     })
 }
 
-/// Reads a text file, in any encoding that editors use.
+/// Reads a text file in UTF-8, or in UTF-16 with a byte order mark.
 pub fn read(path: &Path) -> Result<String, ConfigError> {
     let bytes = litefs_base::files::read_at_most(path, 1).map_err(|source| ConfigError::Read {
         path: path.to_owned(),

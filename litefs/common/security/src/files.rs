@@ -20,7 +20,7 @@ const POLL: Duration = Duration::from_millis(500);
 const MAX_FILE_LEN: u64 = 1 << 20;
 const NEW_SECRET: &str = "make one with `litefs secret new`, and give every node the same";
 
-/// Reads a small text file.
+/// Reads a small text file, without its byte order mark.
 ///
 /// # Errors
 /// It cannot be read, is no regular file, is too long, or is not UTF-8.
@@ -35,7 +35,19 @@ pub fn read_text(path: &Path) -> io::Result<String> {
     File::open(path)?
         .take(MAX_FILE_LEN)
         .read_to_end(&mut bytes)?;
-    String::from_utf8(bytes).map_err(|_| io::Error::other("it is not text in UTF-8"))
+    // `litefs token new` appends UTF-8, which would damage a file in UTF-16.
+    let text = str::from_utf8(&bytes)
+        .ok()
+        .and_then(|_| config::decode_text(&bytes).ok());
+    text.ok_or_else(|| io::Error::other("it is not text in UTF-8"))
+}
+
+/// Reads a variable as a file, because `$(cat FILE)` keeps a byte order mark. It is `None` if it is
+/// unset, empty or not text.
+#[must_use]
+pub fn read_variable(name: &str) -> Option<String> {
+    let text = config::decode_text(std::env::var_os(name)?.as_encoded_bytes()).ok();
+    text.filter(|text| !text.is_empty())
 }
 
 /// A file whose changes are followed.
@@ -102,7 +114,7 @@ impl Files {
                 ("security.secret-file", file.reported.clone(), Some(file))
             }
             SecretSource::Variable(name) => {
-                let text = std::env::var(name).unwrap_or_default();
+                let text = read_variable(name).unwrap_or_default();
                 // Another name is not quoted: `${NAME}` in its place would be the secret.
                 let problem = |error| match name == SECRET_VARIABLE {
                     true => format!("the variable {SECRET_VARIABLE}: {error}"),

@@ -132,7 +132,7 @@ fn client_of(
 /// The text has no certificate.
 pub fn trusting(pem: &str) -> Result<Arc<ClientConfig>, SecurityError> {
     let mut roots = RootCertStore::empty();
-    let pem = pem.trim_start_matches('\u{feff}').as_bytes();
+    let pem = pem.as_bytes();
     roots.add_parsable_certificates(CertificateDer::pem_slice_iter(pem).map_while(Result::ok));
     if roots.is_empty() {
         return Err(SecurityError::NoAuthority);

@@ -25,7 +25,7 @@ use std::sync::Arc;
 use parking_lot::RwLock;
 
 pub use authority::Authority;
-pub use files::{Files, read_text};
+pub use files::{Files, read_text, read_variable};
 pub use first_secret::check_is_given;
 pub use keys::{Identity, Keys, server_name, trusting};
 pub use secret::{Secrets, create_secret_file, random_text};
@@ -108,10 +108,7 @@ impl Security {
 
 /// Returns the lines that are neither blank nor comments, trimmed, each with its number.
 pub(crate) fn lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
-    let lines = text
-        .lines()
-        .map(|line| line.trim_start_matches('\u{feff}').trim());
     (1..)
-        .zip(lines)
+        .zip(text.lines().map(str::trim))
         .filter(|(_, line)| !line.is_empty() && !line.starts_with('#'))
 }

@@ -89,6 +89,9 @@ mod tests {
             end in "(\r?\n){0,2}",
         ) {
             let text = format!("{start}{}{end}", secrets.join(&between));
+            let file = tempfile::NamedTempFile::new().unwrap();
+            std::fs::write(&file, text).unwrap();
+            let text = crate::read_text(file.path()).unwrap();
             prop_assert_eq!(Secrets::parse(&text).unwrap().0, secrets);
         }
 

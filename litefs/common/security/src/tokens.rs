@@ -146,7 +146,7 @@ mod tests {
             text in "\\PC{1,70}",
         ) {
             let token = Token::new(&name, role, &text);
-            let tokens = Tokens::parse(&format!("\u{feff}{token}\r\n\r\n# note")).unwrap();
+            let tokens = Tokens::parse(&format!("{token}\r\n\r\n# note")).unwrap();
             prop_assert_eq!(tokens.find(&text), Some(&token));
             prop_assert_eq!(tokens.find(&HEX.encode(&token.hash)), None);
             prop_assert_eq!(tokens.find(""), None);

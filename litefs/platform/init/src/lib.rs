@@ -49,8 +49,6 @@ pub use state::{STATE_PATH, State, left_outside};
 pub trait Product {
     /// Makes a secret for a cluster: one line of text.
     fn new_secret(&self) -> std::io::Result<String>;
-    /// Decodes a text file in UTF-8 or UTF-16, and drops its byte order mark.
-    fn decode(&self, bytes: &[u8]) -> Result<String, String>;
     /// Returns whether a file begins as a SQLite database does.
     fn is_database(&self, path: &std::path::Path) -> bool;
     /// Refuses YAML that would take too long to parse.

@@ -72,7 +72,7 @@ impl<'a> Project<'a> {
             self.failure.replace(Some(Error::syntax(path, problem)));
             return None;
         }
-        self.bytes(path).map(|bytes| self.decode(&bytes))
+        self.bytes(path).map(|bytes| decode(&bytes))
     }
 
     /// Returns the text of a file that the project may not need, unless it is large or no text.
@@ -144,12 +144,11 @@ impl<'a> Project<'a> {
         files.retain(|path| self.product.is_database(&self.dir.join(path)));
         files
     }
+}
 
-    fn decode(&self, bytes: &[u8]) -> String {
-        let lossy = |_| String::from_utf8_lossy(bytes).into_owned();
-        let text = self.product.decode(bytes).unwrap_or_else(lossy);
-        text.replace("\r\n", "\n")
-    }
+/// Returns a file's text with Unix line ends. A byte order mark may say that it is UTF-16.
+fn decode(bytes: &[u8]) -> String {
+    encoding_rs::UTF_8.decode(bytes).0.replace("\r\n", "\n")
 }
 
 fn is_among(word: &str, words: &str) -> bool {

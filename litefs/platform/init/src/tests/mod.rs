@@ -47,17 +47,6 @@ impl Product for Fake {
         Ok(format!("{:?}", std::time::Instant::now()))
     }
 
-    fn decode(&self, bytes: &[u8]) -> Result<String, String> {
-        let text = match bytes.strip_prefix(b"\xff\xfe") {
-            Some(wide) => wide.iter().step_by(2).copied().collect(),
-            None => bytes
-                .strip_prefix(b"\xef\xbb\xbf")
-                .unwrap_or(bytes)
-                .to_vec(),
-        };
-        String::from_utf8(text).map_err(|error| error.to_string())
-    }
-
     fn is_database(&self, path: &std::path::Path) -> bool {
         fs::read(path).unwrap().starts_with(b"SQLite format 3")
     }
