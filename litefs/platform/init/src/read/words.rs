@@ -108,23 +108,11 @@ pub(crate) fn port(address: &str) -> Option<u16> {
 
 /// Reads a duration of Go or systemd, such as `90`, `1m30s` or `5min`, in whole seconds.
 pub(crate) fn seconds(text: &str) -> Option<u64> {
-    let text = text
-        .replace([' ', '"', '\''], "")
-        .replace("ms", "u")
-        .replace("min", "m")
-        .replace("sec", "s");
-    let mut seconds = 0.0;
-    for part in text.split_inclusive(char::is_alphabetic) {
-        let number = part.trim_end_matches(char::is_alphabetic);
-        seconds += number.parse::<f64>().ok()?
-            * match &part[number.len()..] {
-                "h" => 3600.0,
-                "m" => 60.0,
-                "s" | "" => 1.0,
-                "u" => 0.001,
-                _ => return None,
-            };
+    let mut text = text.replace([' ', '"', '\''], "");
+    if text.ends_with(|c: char| c.is_ascii_digit()) {
+        text.push('s');
     }
-    let time = std::time::Duration::try_from_secs_f64(seconds).ok()?;
+    // humantime panics on a sum of 2^64 seconds, which takes a longer text.
+    let time = (text.len() <= 24).then(|| humantime::parse_duration(&text).ok())??;
     Some(time.as_secs()).filter(|seconds| *seconds > 0)
 }

@@ -38,6 +38,16 @@ fn a_dockerfile_runs_what_docker_would_run() {
 }
 
 #[test]
+fn a_stop_time_is_read_as_compose_fly_and_systemd_write_it() {
+    for text in ["90", " \"90s\"", "'1m30s'", "1min 30sec", "1.5m", "90500ms"] {
+        assert_eq!(words::seconds(text), Some(90), "{text}");
+    }
+    for text in ["", "0", "infinity", "18446744073709551615s1000ms"] {
+        assert_eq!(words::seconds(text), None, "{text}");
+    }
+}
+
+#[test]
 fn a_dockerfile_expands_its_variables() {
     let text = "ARG BASE=scratch U=app\nFROM --platform=x ${BASE}\nARG U\nENV DIR /a b\n\
         ENV P=${N:-81} F=\"$DIR/c\" G='$DIR'\nUSER $U\nEXPOSE $P/tcp 53/udp";
