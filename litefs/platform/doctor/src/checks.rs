@@ -49,8 +49,6 @@ checks! {
         "Only the primary writes. On the other nodes a write waits for the busy timeout, and fails.";
     MIGRATION_ON_REPLICAS "migration-on-replicas" Danger
         "A migration fails on a replica, and the program after it does not start.";
-    OLD_MIGRATION "old-migration-script" Danger
-        "A migration may run twice or never, and old code meets the new schema.";
     STATE_IN_MEMORY "state-in-memory" Danger
         "Each node has its own copy of the documents. Users on different nodes do not see each \
          other, and edits on replicas are lost.";

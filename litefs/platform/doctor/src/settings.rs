@@ -47,7 +47,6 @@ pub fn check(config: &Resolved, around: &Surroundings) -> Vec<Finding> {
         database_outside(config, around),
         replica_writes(config),
         migration_on_replicas(config),
-        old_migration_script(config),
         state_in_memory(config),
         other_user(config),
         short_lease(config),
@@ -219,17 +218,6 @@ fn migration_on_replicas(config: &Resolved) -> Option<Finding> {
             format!("{program} migrates the database on every node"),
             "Make the migration an entry of its own with `migrate: true`. With the section \
              `deploy`, it runs once and can be undone (docs/operate/deploys.md).",
-        )
-    })
-}
-
-/// Finds the entry that `litefs init` of version 0.4.0 wrote.
-fn old_migration_script(config: &Resolved) -> Option<Finding> {
-    let is_call = |pair: &[String]| pair[0].ends_with("exec.sh") && pair[1] == "--migrate";
-    (config.exec.iter().any(|it| words(it).windows(2).any(is_call))).then(|| {
-        checks::OLD_MIGRATION.found(
-            "the migration runs through `exec.sh --migrate`, which first tries it on a replica",
-            "Run `litefs init` again in the project, and deploy its files (docs/operate/deploys.md).",
         )
     })
 }
@@ -415,23 +403,5 @@ mod tests {
             let rest = format!("{PROXY}\nexec: app --db={url}");
             assert_eq!(found(LEASE, &rest, &[format!("DATABASE_URL={url}")]), []);
         }
-    }
-
-    #[test]
-    fn only_the_migration_with_a_trial_is_told_to_run_init_again() {
-        let with = |entry: &str| {
-            found(
-                LEASE,
-                &format!("{PROXY}\nexec: [{{{entry}}}, {{cmd: x}}]"),
-                &[],
-            )
-        };
-        let old = with("cmd: sh /etc/litefs-exec.sh --migrate x migrate");
-        assert_eq!(ids(&old), ["old-migration-script"]);
-        assert_eq!(
-            with("cmd: sh /etc/litefs-exec.sh x --migrate, migrate: true"),
-            []
-        );
-        assert_eq!(with("cmd: x migrate, migrate: true"), []);
     }
 }
