@@ -60,10 +60,7 @@ impl Start {
 /// A directory has no requests and no price.
 fn of_backup(destination: &Destination) -> Option<BackupUsage> {
     let settings = &destination.settings;
-    let is_bucket = settings
-        .location
-        .as_ref()
-        .is_ok_and(|it| it.directory().is_none());
+    let is_bucket = settings.location.directory().is_none();
     let traffic = destination.store().ok().filter(|_| is_bucket)?.traffic();
     Some(BackupUsage {
         interval_ms: millis(settings.interval),

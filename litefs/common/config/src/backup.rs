@@ -17,9 +17,8 @@ const MAX_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// Section `backup`, if it has a URL.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Backup {
-    /// Where the backup is. Earlier releases ignored the URL of LiteFS Cloud, so a node still
-    /// starts with an HTTP URL, and reports this error.
-    pub location: Result<Location, String>,
+    /// Where the backup is.
+    pub location: Location,
     /// The least time between two uploads of a database.
     pub interval: Duration,
     /// How long states are kept; `None` keeps all.
@@ -88,11 +87,8 @@ impl Backup {
         let Some(url) = file.url.filter(|url| !url.trim().is_empty()) else {
             return Ok(None);
         };
-        let location = match url.parse() {
-            Err(why) if url.starts_with("http") => Err(format!("backup.url names no store: {why}")),
-            Err(why) => return Err(ConfigError::setting("backup.url", "it is not valid", why)),
-            location => location,
-        };
+        let location = (url.parse::<Location>())
+            .map_err(|why| ConfigError::setting("backup.url", "it is not valid", why))?;
         Ok(Some(Backup {
             location,
             interval,
@@ -105,7 +101,7 @@ impl Backup {
 
     /// Refuses a directory in the mount: its files would be on no other disk.
     pub(super) fn check_is_outside(&self, mount: &std::path::Path) -> Result<(), ConfigError> {
-        let directory = self.location.as_ref().ok().and_then(Location::directory);
+        let directory = self.location.directory();
         match directory.is_some_and(|directory| directory.starts_with(mount)) {
             true => Err(ConfigError::setting(
                 "backup.url",
@@ -146,6 +142,7 @@ mod tests {
     fn a_wrong_setting_is_named() {
         for (text, key) in [
             ("url: /backup", "backup.url"),
+            ("url: 'https://litefs.fly.io'", "s3://BUCKET"),
             ("url: 's3://b', restore: always", "backup.restore"),
             ("url: 's3://b', interval: 0s", "backup.interval"),
             ("url: 's3://b', encrypt: true", "backup.encrypt"),

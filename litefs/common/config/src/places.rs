@@ -76,7 +76,7 @@ pub(super) fn overlap(one: &Path, other: &Path) -> bool {
 /// Returns the files and directories that the node itself uses, each with its key.
 pub(super) fn own_paths(config: &Resolved) -> impl Iterator<Item = (&'static str, PathBuf)> {
     let (data, security) = (&config.data, &config.security);
-    let backup = (data.backup.as_ref()).and_then(|it| it.location.as_ref().ok()?.directory());
+    let backup = (data.backup.as_ref()).and_then(|it| it.location.directory());
     let secret = match &security.secret {
         SecretSource::File(path) => Some(&**path),
         _ => None,

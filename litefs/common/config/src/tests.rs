@@ -99,7 +99,7 @@ lease:
 log: {format: json, timestamp: true, debug: true}
 proxy: {addr: ":8080", db: app.db, passthrough: ["*.png"]}
 tracing: {enabled: false, path: /tmp/trace}
-backup: {url: "https://x"}
+backup: {url: "s3://bucket"}
 "#);
     let argv = ["node", "server.js", "--name", "two words"]
         .map(Into::into)

@@ -61,14 +61,7 @@ pub fn check(config: &Resolved, around: &Surroundings) -> Vec<Finding> {
 }
 
 fn backup_in_data(config: &Resolved) -> Option<Finding> {
-    let dir = config
-        .data
-        .backup
-        .as_ref()?
-        .location
-        .as_ref()
-        .ok()?
-        .directory()?;
+    let dir = config.data.backup.as_ref()?.location.directory()?;
     dir.starts_with(&config.data.dir).then(|| {
         let problem = format!("backup.url names {}, which is in data.dir", dir.display());
         checks::BACKUP_IN_DATA.found(problem, "Choose a bucket, or a directory on another disk.")

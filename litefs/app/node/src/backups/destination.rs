@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::Context;
 use litefs_backup::store::has_backup;
-use litefs_backup::{Contents, Error, Location, Member, Pace, PartialFile, show_time};
+use litefs_backup::{Contents, Error, Member, Pace, PartialFile, show_time};
 use parking_lot::Mutex;
 
 use litefs_base::files::{if_found, read_small_text};
@@ -60,10 +60,10 @@ impl Destination {
     /// Makes no request.
     pub(crate) fn open(settings: &config::Backup, keys: &Keys, data_dir: &DataDir) -> Destination {
         let key = keys.current.filter(|_| settings.encrypts);
-        let location = settings.location.clone().map_err(Error::Refused);
+        let location = &settings.location;
         let seen = read_small_text(data_dir.file(SEEN)).ok();
-        let is_seen = (location.as_ref()).is_ok_and(|it| seen == Some(format!("{it}\n")));
-        let store = location.and_then(|location| litefs_backup::store::open(&location, is_seen));
+        let is_seen = seen == Some(format!("{location}\n"));
+        let store = litefs_backup::store::open(location, is_seen);
         Destination {
             settings: settings.clone(),
             key_id: key.map(|key| key.id().to_string()),
@@ -77,7 +77,7 @@ impl Destination {
     }
 
     pub(crate) fn url(&self) -> String {
-        (self.settings.location.as_ref()).map_or_else(|_| "-".to_owned(), ToString::to_string)
+        self.settings.location.to_string()
     }
 
     pub(crate) fn store(&self) -> Result<&Arc<dyn litefs_backup::store::Store>, Error> {
@@ -93,7 +93,7 @@ impl Destination {
     /// Remembers that the backup's directory has a backup, so that this node never creates it again
     /// in the place of a share that is not mounted. Blocks.
     pub(crate) fn remember_directory(&self) {
-        let directory = (self.settings.location.as_ref().ok()).and_then(Location::directory);
+        let directory = self.settings.location.directory();
         if self.is_seen.load(Ordering::Relaxed) || !directory.is_some_and(has_backup) {
             return;
         }
@@ -136,9 +136,7 @@ impl Destination {
             && !has_database(&dir.files());
         match self.settings.restore {
             Restore::IfEmpty if is_new => dir.write_durably(&dir.file(MARKER), b""),
-            Restore::Unset if is_new && self.settings.location.is_ok() => {
-                self.note_failure(self.check_has_no_backup())
-            }
+            Restore::Unset if is_new => self.note_failure(self.check_has_no_backup()),
             _ => Ok(()),
         }
     }

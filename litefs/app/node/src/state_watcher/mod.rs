@@ -132,7 +132,7 @@ impl Watcher {
             let mut places = Places::here(&work_dir, since_ms - TICK_MS);
             places.closed = closed_dirs(&own_dirs);
             places.backup = (config.data.backup.as_ref())
-                .and_then(|it| places.resolve(it.location.as_ref().ok()?.directory()?));
+                .and_then(|it| places.resolve(it.location.directory()?));
             let note = files::read_small(own_dirs[1].join("outside")).unwrap_or_default();
             let note = serde_json::from_slice(&note).unwrap_or_default();
             Mutex::new(Records::new(places, rules(config, runs_everywhere), note))
