@@ -178,10 +178,10 @@ fn show(report: &Report) -> String {
         out.push('\n');
     }
     for (kind, names) in &report.write_forwarding {
-        let (kind, cost) = match kind.as_str() {
-            "sqlite-blocking" => ("sqlite", "each lock passes through litefs"),
-            "sqlite-preload" => ("sqlite-preload", "a write waits in a library of litefs"),
-            other => (other, "the node runs another version of litefs"),
+        let cost = match kind.as_str() {
+            "sqlite" => "each lock passes through litefs",
+            "sqlite-preload" => "a write waits in a library of litefs",
+            _ => "the node runs another version of litefs",
         };
         let names = names.join(", ");
         out += &format!("Write forwarding on {names} is `{kind}`: {cost}.\n");

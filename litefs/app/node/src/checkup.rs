@@ -216,7 +216,7 @@ impl Checker {
         };
         let kind = match self.refusals.has_library() {
             true => "sqlite-preload",
-            false => "sqlite-blocking",
+            false => "sqlite",
         };
         Checkup {
             findings: doctor::arrange(findings, &ignored),

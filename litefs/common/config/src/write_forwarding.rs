@@ -25,8 +25,8 @@ impl WriteForwarding {
             None if serves_pages => Ok(WriteForwarding::Blocking),
             // YAML readers take a bare `off` for a boolean.
             None | Some("off" | "false") => Ok(WriteForwarding::Off),
-            // The second names are those that `litefs init` of 0.6.0 could write.
-            Some("sqlite" | "sqlite-blocking") => Ok(WriteForwarding::Blocking),
+            Some("sqlite") => Ok(WriteForwarding::Blocking),
+            // `litefs init` of 0.6.0 could write the second name.
             Some("sqlite-preload" | "sqlite-immediate") => Ok(WriteForwarding::Preload),
             Some(_) => Err(ConfigError::setting(
                 "write-forwarding",
@@ -54,7 +54,6 @@ mod tests {
     fn a_value_that_an_earlier_init_has_written_means_the_kind_that_replaces_it() {
         let parse = |text| WriteForwarding::parse(Some(text), false).ok();
         assert_eq!(parse("sqlite-immediate"), Some(WriteForwarding::Preload));
-        assert_eq!(parse("sqlite-blocking"), Some(WriteForwarding::Blocking));
-        assert_eq!(parse("sqlite-other"), None);
+        assert_eq!(parse("sqlite-blocking"), None);
     }
 }

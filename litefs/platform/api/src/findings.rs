@@ -54,8 +54,8 @@ pub struct Checkup {
     /// The durability that its litefs.yml asks for, if the node may vote.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub durability: Option<String>,
-    /// The kind of write forwarding that is in use: `sqlite-preload`, or `sqlite-blocking` for the
-    /// setting `sqlite`. Nodes of 0.6.0 may also send `sqlite-immediate`.
+    /// The kind of write forwarding that is in use: `sqlite` or `sqlite-preload`. Nodes of 0.6.0
+    /// send `sqlite-blocking` for the first, and may send `sqlite-immediate`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub write_forwarding: Option<String>,
     /// The behaviour of the node's program, if the node has looked.

@@ -28,7 +28,7 @@ from . import program
 
 DURABILITIES = ["async", "bounded:500ms,100", "gated", "quorum"]
 # The values of `write-forwarding`, and what a node calls each once it is in use.
-FORWARDING = {"off": None, "sqlite": "sqlite-blocking", "sqlite-preload": "sqlite-preload"}
+FORWARDING = {"off": None, "sqlite": "sqlite", "sqlite-preload": "sqlite-preload"}
 PATHS = ["passthrough", "user-space"]
 # A replica gives a database a WAL, so a program there cannot choose among the rollback modes.
 REPLICA_MODES = ["wal", "wal-padded", "delete"]

@@ -55,7 +55,7 @@ pub(crate) struct Args {
     yes: bool,
     /// The state at this time: "2026-12-01 14:00", "2026-12-01T14:00:00Z" or "5 minutes ago".
     /// Without a zone, that of this machine is assumed.
-    #[arg(long, value_name = "TIME", value_parser = when::time, conflicts_with = "txid", alias = "at")]
+    #[arg(long, value_name = "TIME", value_parser = when::time, conflicts_with = "txid")]
     timestamp: Option<Moment>,
     /// The state after this transaction: 16 hex digits, or a decimal number.
     #[arg(long, value_name = "TXID", value_parser = litefs_backup::parse_txid)]

@@ -41,9 +41,10 @@ pub(crate) fn choose(inputs: &Inputs<'_>) -> Fact {
 /// Returns the present name of a kind that an earlier run has stored.
 pub(super) fn renamed(kind: &str) -> &str {
     match kind {
-        "sqlite-immediate" => "sqlite-preload",
-        "sqlite-blocking" => "sqlite",
-        kind => kind,
+        "off" => "off",
+        "sqlite-preload" | "sqlite-immediate" => "sqlite-preload",
+        // It serves any program.
+        _ => "sqlite",
     }
 }
 
