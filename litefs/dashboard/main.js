@@ -1,7 +1,7 @@
 // Keeps the state, asks the node for news, and draws the view that the address names.
 
 import { backUp, copyPostmortem, dismiss, handOver } from "./actions.js";
-import { explain, get, poll, Refusal } from "./api.js";
+import { explain, get, poll } from "./api.js";
 import { frameOf, GAP_MS, LONGEST_SPAN_MS, pastFrames } from "./charts.js";
 import { databasesView } from "./databases.js";
 import { badge, byId, empty, h, patch } from "./dom.js";
@@ -116,7 +116,6 @@ const askStatus = poll(2000, async () => {
     const db = place().view === "databases" ? state.search.trim() : "";
     /** @type {Status} */
     const status = await (await get("v1/status", { detail: "summary", db })).json();
-    if (!status.databaseCounts) throw new Refusal(200, "the node is of an older release");
     const recent = state.frames.filter((frame) => status.timeMs - frame.timeMs < LONGEST_SPAN_MS);
     const pauseMs = Math.abs(status.timeMs - (recent.at(-1)?.timeMs ?? 0));
     // A search or a change of the view asks early, and a rate over a moment would jump.
@@ -134,10 +133,7 @@ const askIncidents = poll(5000, async () => {
   try {
     state.incidents = { value: await (await get("v1/incidents")).json() };
   } catch (error) {
-    const isUnknown = error instanceof Refusal && error.status === 404;
-    state.incidents.error = isUnknown
-      ? "This node's release records no incidents."
-      : `No news of incidents: ${explain(error)}.`;
+    state.incidents.error = `No news of incidents: ${explain(error)}.`;
   }
   draw();
 });

@@ -102,9 +102,6 @@ async fn response(
     let url = client.url();
     match tokio::time::timeout(PATIENCE, request).await {
         Err(_) => bail!("the node at {url} does not respond within {PATIENCE:?}: see its log"),
-        Ok(Err(ClientError::Status { status, .. })) if status == 404 => {
-            bail!("the node at {url} knows no releases: upgrade litefs there, or ask another node")
-        }
         Ok(report) => Ok(report?),
     }
 }

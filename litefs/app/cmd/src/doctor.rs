@@ -100,8 +100,8 @@ fn check_whatever_is_here(
 fn check_cluster(url: &NodeUrl, report: &mut Report) -> anyhow::Result<()> {
     let client = crate::member::client(crate::local_cluster::running_node(url));
     let status = super::block_on(super::status::ask_for(&client, Detail::Checked))?;
-    let findings = status.findings.with_context(|| {
-        format!("the node at {url} is of an older release: upgrade it, or ask another with --url")
+    let findings = (status.findings).with_context(|| {
+        format!("the node at {url} has sent no findings: ask another with --url")
     })?;
     let names = Vec::from_iter(status.nodes.iter().map(|row| row.node.hostname.as_str()));
     report

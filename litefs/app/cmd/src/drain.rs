@@ -3,14 +3,13 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
-use hyper::StatusCode;
 
 use super::NodeArgs;
 use super::output::Output;
 use litefs_api::drain::Drained;
 use litefs_config::parse_duration;
 use litefs_net::read_body;
-use litefs_rpc::client::{Client, ClientError, path_with_queries};
+use litefs_rpc::client::{Client, path_with_queries};
 
 const PATH: &str = "/v1/drain";
 /// The node's last look at the cluster may end after the timeout.
@@ -46,15 +45,7 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<i32> {
     let asked = tokio::time::timeout(patience, ask(&client, args)).await;
     let drained = asked.with_context(|| {
         format!("no response within {patience:?}: `litefs status` shows whether the node drains")
-    })?;
-    let drained = drained.map_err(|error| match error.downcast_ref() {
-        Some(ClientError::Status { status, .. }) if *status == StatusCode::NOT_FOUND => anyhow!(
-            "{} has an older release, which cannot drain: stop it with SIGTERM, and it hands its \
-             role over",
-            client.url()
-        ),
-        _ => error,
-    })?;
+    })??;
     (args.output).done(show(&drained), &serde_json::to_value(&drained)?);
     Ok(i32::from(!args.undo && !drained.is_safe_to_stop))
 }

@@ -10,7 +10,7 @@ use super::DEFAULT_PORT;
 use super::table::table;
 use litefs_api::incidents::Incidents;
 use litefs_config::NodeUrl;
-use litefs_rpc::client::{Client, ClientError};
+use litefs_rpc::client::Client;
 
 /// The node gives the others two seconds to respond, and more across regions.
 const PATIENCE: Duration = Duration::from_secs(15);
@@ -81,7 +81,7 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<i32> {
     if !all.unreached.is_empty() {
         let names = plain(&all.unreached.join(", "));
         eprintln!(
-            "note: the latest observations of these nodes may be missing, because they do not respond or are of an older release: {names}"
+            "note: the latest observations of these nodes may be missing, because they do not respond: {names}"
         );
     }
     Ok(0)
@@ -90,29 +90,19 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<i32> {
 async fn ask<T: serde::de::DeserializeOwned>(client: &Client, path: &str) -> anyhow::Result<T> {
     let asked = tokio::time::timeout(PATIENCE, client.get_large_json(path)).await;
     let url = client.url();
-    match asked.ok().with_context(|| {
+    let response = asked.ok().with_context(|| {
         format!("the node at {url} does not respond within {PATIENCE:?}: ask another node")
-    })? {
-        Err(ClientError::Status { status, .. }) if status == 404 && path == "/v1/incidents" => {
-            bail!(
-                "the node at {url} is of a release that records no incidents: upgrade it, or ask another node"
-            )
-        }
-        response => Ok(response?),
-    }
+    })?;
+    Ok(response?)
 }
 
 async fn dismiss(client: &Client, id: &str) -> anyhow::Result<Incident> {
     let (path, url) = (format!("/v1/incidents/{id}/dismiss"), client.url());
     let asked = tokio::time::timeout(PATIENCE, client.post_large_json(&path)).await;
-    match asked.ok().with_context(|| {
+    let response = asked.ok().with_context(|| {
         format!("the node at {url} does not respond within {PATIENCE:?}: repeat the command")
-    })? {
-        Err(ClientError::Status { status, .. }) if status == 404 => {
-            bail!("the node at {url} is of a release that cannot dismiss: ask an upgraded node")
-        }
-        response => Ok(response?),
-    }
+    })?;
+    Ok(response?)
 }
 
 async fn find(client: &Client, all: &Incidents, id: &str) -> anyhow::Result<Incident> {

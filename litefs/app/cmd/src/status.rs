@@ -15,7 +15,6 @@ pub(super) use litefs_api::status::label;
 use litefs_api::status::{Detail, NodeRow, Status};
 use litefs_base::clock;
 use litefs_doctor::problems::unheld_warning;
-use litefs_doctor::verdict::verdict;
 use litefs_rpc::client::Client;
 use litefs_rpc::cluster::Peer;
 pub(super) use nodes::show_nodes;
@@ -72,7 +71,7 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<i32> {
     if args.watch {
         return watch(args).await;
     }
-    let status = completed(ask(&args.client()).await?, clock::wall_ms());
+    let status = ask(&args.client()).await?;
     match args.json {
         true => println!("{}", serde_json::to_string_pretty(&status)?),
         false => print!("{}", report::show(&status, args.view())),
@@ -90,7 +89,7 @@ async fn watch(args: &Args) -> anyhow::Result<i32> {
     loop {
         let asked = ask(&args.client()).await;
         let now_ms = clock::wall_ms();
-        let text = match (asked.map(|status| completed(status, now_ms)), args.json) {
+        let text = match (asked, args.json) {
             (Ok(status), true) => serde_json::to_string(&status)?,
             (Ok(status), false) => report::show(&status, args.view()),
             (Err(error), true) => {
@@ -104,15 +103,6 @@ async fn watch(args: &Args) -> anyhow::Result<i32> {
         #[expect(clippy::disallowed_methods, reason = "periodic work")]
         tokio::time::sleep(WATCH_PAUSE).await;
     }
-}
-
-/// Adds the time and the verdict, which a node of an older release leaves out.
-fn completed(mut status: Status, now_ms: i64) -> Status {
-    status.time_ms.get_or_insert(now_ms);
-    if status.verdict.is_none() {
-        status.verdict = Some(verdict(&status));
-    }
-    status
 }
 
 /// Asks a node for the whole cluster.

@@ -57,9 +57,6 @@ impl LogReader {
                 return Ok(logs);
             }
             Ok(logs) => format!("node {} responds at {url} now", logs.node),
-            Err(error) if error.to_string().contains("answered 404") => {
-                format!("the node at {url} is of an older release, which keeps no lines")
-            }
             Err(error) => format!("{error:#}"),
         };
         self.urls.lock().remove(&id);

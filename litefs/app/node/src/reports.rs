@@ -65,7 +65,6 @@ fn log(illness: Option<&Illness>) {
 }
 
 async fn send(peers: Peers, ports: Arc<Ports>, url: String, report: Report) {
-    // Release 0d54981 does not know the route.
     if let Err(error) = peers.report_illness(&url, &report).await {
         tracing::debug!(error = format!("{error:#}"), "cannot report the illness");
     }

@@ -437,8 +437,7 @@ impl Desk {
         pick: Option<&Pick>,
     ) -> (Answer, Option<(String, Duration)>) {
         let asked = match pick {
-            Some(pick) => (ask::picked_status(&self.peers, &url, pick).await)
-                .map(|it| summary::narrow(it, pick)),
+            Some(pick) => ask::picked_status(&self.peers, &url, pick).await,
             None => ask::status(&self.peers, &url, detail).await,
         };
         let status = match asked {

@@ -83,7 +83,7 @@ pub struct NodeStatus {
     /// The durability that the voters' files asked for last. Version 0.6.0 does not tell.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub file_durability: Option<String>,
-    /// The history number, for `/v1/wait?confirmed=true`. Release 0d54981 does not tell.
+    /// The history number, for `/v1/wait?confirmed=true`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub history: Option<u64>,
     /// The region whose voters are to have the primary's role; empty: none.
@@ -120,7 +120,7 @@ pub struct NodeStatus {
     /// Of the primary: the nodes that sleep.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub sleepers: Vec<Sleeper>,
-    /// What `litefs doctor` has found on it. Release 0d54981 does not tell.
+    /// What `litefs doctor` has found on it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checkup: Option<Checkup>,
     /// Of the primary: the deploys, if there are any.
@@ -224,7 +224,7 @@ impl NodeRole {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Status {
-    /// How the cluster is. It is missing with `detail=nodes`, and from release 0d54981.
+    /// How the cluster is. It is missing with `detail=nodes`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub verdict: Option<Verdict>,
     /// When the node that was asked made this report, in milliseconds since 1970.
@@ -272,7 +272,7 @@ pub struct Status {
     /// Warnings about other clusters and other primaries among the primary's peers.
     #[serde(default)]
     pub rivals: Vec<String>,
-    /// The findings of `litefs doctor`. Release 0d54981 does not tell.
+    /// The findings of `litefs doctor`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub findings: Option<Vec<Finding>>,
     /// The primary's backup, if it makes one.
@@ -336,7 +336,7 @@ pub struct NodeFacts {
     /// Why it is ill, if it is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub illness: Option<Illness>,
-    /// The entries of its `exec`, once they may start. Release 0ef0da9 does not tell.
+    /// The entries of its `exec`, once they may start.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub programs: Vec<EntryStatus>,
     /// Its release, if it takes part in deploys.
@@ -385,10 +385,10 @@ pub struct NodeFacts {
     /// The free space on the disk of its `data.dir`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub free_bytes: Option<u64>,
-    /// The diverged transactions that it keeps, if it tells. Release 0d54981 does not.
+    /// The diverged transactions that it keeps, if it tells.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub diverged: Option<Vec<DbDiverged>>,
-    /// With `detail=usage`: its machine and its counters. Release 0d54981 does not tell.
+    /// With `detail=usage`: its machine and its counters.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub usage: Option<Usage>,
     /// With `detail=history`: its counters of the last minutes, oldest first.
@@ -492,7 +492,7 @@ pub struct DbCopy {
     pub differs: bool,
 }
 
-/// How much a status tells: the query's `detail`. Release 0d54981 always tells the usual.
+/// How much a status tells: the query's `detail`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Detail {

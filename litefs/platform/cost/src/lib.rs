@@ -53,8 +53,7 @@ pub enum Error {
     NoRegion,
     /// No node has told its counters.
     #[error(
-        "the node that was asked is of an older release: upgrade it, ask another with --url, or \
-         describe the cluster with --regions"
+        "no node has told its counters: ask another with --url, or describe the cluster with --regions"
     )]
     NoUsage,
 }

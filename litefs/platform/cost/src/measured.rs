@@ -131,9 +131,7 @@ impl<'a> Sample<'a> {
                 .filter(|names| !names.is_empty())
         };
         notes.extend(silent(false).map(|names| {
-            format!(
-                "The traffic is too low, because these nodes are down or of an older release: {names}."
-            )
+            format!("The traffic is too low, because these nodes do not respond: {names}.")
         }));
         notes.extend(silent(true).map(|names| {
             format!(

@@ -31,7 +31,7 @@ pub fn check(status: &Status, heard: &[&NodeStatus]) -> Vec<Finding> {
     let checkups = heard
         .iter()
         .filter_map(|node| Some((node, node.checkup.as_ref()?)));
-    // A node that is silent or of an older release may be the one that makes the backup.
+    // A silent node may be the one that makes the backup.
     let without_backup = checkups
         .clone()
         .filter(|(_, checkup)| checkup.has_backup == Some(false));

@@ -601,7 +601,7 @@ fn notes(status: &Status) -> Vec<Found<'_>> {
     let is_untold = |it: &NodeRow| it.protection.is_some() && it.diverged.is_none();
     note(
         "diverged-unknown",
-        "nodes that are starting or of an older release do not report diverged transactions:",
+        "nodes that are starting do not report diverged transactions:",
         "Run `litefs lost list` there",
         rows(status, |row| is_untold(row) && !row.is_witness),
     );

@@ -1,7 +1,6 @@
 //! Decides from the list of problems whether a cluster is healthy.
 //!
-//! The node does that for `GET /v1/status` and for its log, and `litefs status` does it for a node
-//! of an older release.
+//! The node does that for `GET /v1/status` and for its log.
 
 use crate::problems::{Found, problems};
 use litefs_api::status::Status;

@@ -68,7 +68,6 @@ fn a_drained_node_can_be_killed_under_load_and_no_request_fails() {
         "wal",
     ));
     if cluster.nodes[first].options.program.take().is_some() {
-        assert!(fails(&cluster.nodes[first], &["drain"]).contains("older release"));
         cluster.nodes[first].stop();
         cluster.nodes[first].launch();
         cluster.wait_until_level("app.db");

@@ -178,11 +178,11 @@ def a_handoff_and_a_backup_need_a_confirmation(dashboard: Dashboard) -> None:
     back_up(dashboard, page)
 
 
-def a_node_without_incidents_gets_a_sentence(dashboard: Dashboard) -> None:
+def a_refused_list_of_incidents_gets_a_sentence(dashboard: Dashboard) -> None:
     page = dashboard.open("about:blank")
-    page.route("**/v1/incidents*", lambda route: route.fulfill(status=404))
+    page.route("**/v1/incidents*", lambda route: route.fulfill(status=503))
     page.goto(dashboard.cluster.find_primary().url)
-    expect(part(page, "Incidents")).to_contain_text("records no incidents")
+    expect(part(page, "Incidents")).to_contain_text("No news of incidents")
 
 
 def an_incident_shows_its_story_and_can_be_copied(dashboard: Dashboard) -> None:
@@ -275,7 +275,7 @@ OF_THE_PAGE: list[Check] = [
     the_keyboard_a_small_screen_and_the_dark_theme_work,
     another_site_can_link_to_it_and_do_nothing_else,
     a_handoff_and_a_backup_need_a_confirmation,
-    a_node_without_incidents_gets_a_sentence,
+    a_refused_list_of_incidents_gets_a_sentence,
     an_incident_shows_its_story_and_can_be_copied,
     *output.CHECKS,
     an_ill_cluster_looks_as_in_the_status,

@@ -79,7 +79,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
     Ok(args.output.done(text.trim_end(), &json))
 }
 
-/// Returns the deploys, newest first. A node of an older version knows none.
+/// Returns the deploys, newest first, or none if no node tells them.
 fn deploys(source: &SourceArgs) -> Vec<Record> {
     let ask = || block_on(deploy::ask(&crate::member::client(source.node.url.clone()))).ok();
     let report = source

@@ -162,9 +162,6 @@ fn words_of(error: &ClientError) -> Option<String> {
     let body: serde_json::Value = serde_json::from_str(body).ok()?;
     let (error, action) = (body["error"].as_str()?, body["action"].as_str()?);
     Some(match action {
-        _ if error.starts_with("no such endpoint") => {
-            "the node or its primary is of a release without backups: upgrade it".to_owned()
-        }
         BACKUP_REMEDY => error.to_owned(),
         _ => format!("{error}; {action}"),
     })

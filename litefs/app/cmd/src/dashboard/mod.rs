@@ -5,10 +5,9 @@ mod relay;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use hyper::StatusCode;
 
 use super::NodeArgs;
-use litefs_rpc::client::{Client, ClientError};
+use litefs_rpc::client::Client;
 pub(super) use relay::Relay;
 
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -30,12 +29,7 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<i32> {
     let (client, url) = (Client::new(args.node.url.clone()), &args.node.url);
     let asking = tokio::time::timeout(PATIENCE, client.get_json("/v1/role")).await;
     let asked = asking.with_context(|| format!("the node at {url} does not respond"))?;
-    let granted: serde_json::Value = match asked {
-        Err(ClientError::Status { status, .. }) if status == StatusCode::NOT_FOUND => {
-            anyhow::bail!("{url} has no dashboard: upgrade that node, or name another with --url")
-        }
-        asked => asked?,
-    };
+    let granted: serde_json::Value = asked?;
     let relay = Relay::bind(args.port, vec![client])?;
     let role = granted["role"].as_str().unwrap_or_default();
     println!("{}", relay.address());

@@ -1,12 +1,20 @@
 use super::*;
 use litefs_api::status::LeaseLength;
 use litefs_doctor::verdict::sample::{NOW_MS, deployed, healthy, kept, open_deploy, silence};
+use litefs_doctor::verdict::verdict;
 use litefs_rpc::Protection;
+
+/// Adds the time and the verdict, as a node does.
+fn judged(mut status: Status) -> Status {
+    status.time_ms.get_or_insert(NOW_MS);
+    status.verdict = status.verdict.take().or_else(|| Some(verdict(&status)));
+    status
+}
 
 fn text(status: &Status, lists_all: bool) -> String {
     let is_wide = false;
     let view = View { lists_all, is_wide };
-    report::show(&completed(status.clone(), NOW_MS), view)
+    report::show(&judged(status.clone()), view)
 }
 
 #[test]
@@ -45,7 +53,7 @@ a.db      async       n1    0000000000000007  8000000000000000  primary
                       n3    0000000000000007  8000000000000000  level
 ";
     let (lists_all, is_wide) = (false, true);
-    let whole = completed(status.clone(), NOW_MS);
+    let whole = judged(status.clone());
     assert_eq!(report::show(&whole, View { lists_all, is_wide }), expected);
     let narrow = "\
 verdict     healthy
@@ -96,19 +104,6 @@ fn problems_stand_first_with_their_times_and_the_lines_that_scripts_read_stay() 
         let text = text(&status, false);
         assert!(text.contains(expected), "{expected:?} in\n{text}");
     }
-}
-
-#[test]
-fn the_command_judges_only_for_a_node_that_has_not() {
-    let mut old = healthy();
-    old.time_ms = None;
-    let json = serde_json::to_string(&old).unwrap();
-    assert!(!json.contains("verdict") && !json.contains("timeMs"));
-    let mut status = completed(serde_json::from_str(&json).unwrap(), 5);
-    assert_eq!(status.time_ms, Some(5));
-    assert_eq!(status.verdict, Some(verdict(&old)));
-    silence(&mut status, 0, None);
-    assert_eq!(completed(status.clone(), 6), status);
 }
 
 #[test]

@@ -65,7 +65,6 @@ impl Recorder {
     pub(super) async fn exchange_with(&self, nodes: Nodes) -> Vec<String> {
         let each = nodes.into_iter().map(|(url, name)| async move {
             let error = self.exchange_at(&url).await.err()?;
-            // Release 0d54981 does not know the route.
             tracing::debug!(
                 error = format!("{error:#}"),
                 "cannot exchange facts of incidents"

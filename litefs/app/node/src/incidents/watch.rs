@@ -349,7 +349,7 @@ impl Watch {
             )
         });
         let age_ms = last.map_or(u32::MAX, |fact| span_ms(clock::wall_ms() - fact.time_ms));
-        // A node of release 0d54981 has no facts, so it may have been told to stop.
+        // A node whose facts have not arrived may have been told to stop.
         let tells = state.journal.facts().iter().any(|fact| fact.node == id);
         match last.map(|fact| &fact.what) {
             _ if !tells => !is_pending && other.votes && silence >= DEPLOY,

@@ -37,7 +37,7 @@ impl Desk {
             Some(url) => ask::choice(&self.peers, &url, text).await.ok(),
             None => None,
         };
-        // The primary is silent, or of release 0d54981, or this node.
+        // The primary is silent, or it is this node.
         let choice = of_primary.unwrap_or_else(|| self.choose(text));
         let mut status = self.gather(Detail::Summary, choice.pick.as_ref()).await;
         status.database_counts = Some(choice.counts);
@@ -126,16 +126,6 @@ fn choose<'a>(all: &'a [Candidate], text: &str, also: impl Iterator<Item = &'a s
             behind: behind.len(),
         },
     }
-}
-
-/// Drops the databases that are not picked. A node of release 0d54981 reports them all.
-pub(super) fn narrow(mut status: NodeStatus, pick: &Pick) -> NodeStatus {
-    status.database_count.get_or_insert(status.databases.len());
-    status.databases.retain(|db| pick.has(&db.name));
-    for replica in &mut status.replicas {
-        replica.databases.retain(|db| pick.has(&db.name));
-    }
-    status
 }
 
 /// Adds up the pages of all nodes. A node may have responded at two addresses.

@@ -10,8 +10,8 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use data_encoding::HEXLOWER_PERMISSIVE as HEX;
+use hyper::Request;
 use hyper::header::CONTENT_TYPE;
-use hyper::{Request, StatusCode};
 use litefs_ltx::{Checksum, Pgno};
 
 use super::Verifier;
@@ -138,9 +138,6 @@ impl Verifier {
             let head = head.header(CONTENT_TYPE, "application/json");
             let response =
                 (pool.ask(head, serde_json::to_vec(&ours)?.into(), ASK_PATIENCE)).await?;
-            if response.status() == StatusCode::NOT_FOUND {
-                return Ok(true); // release 0d54981
-            }
             anyhow::ensure!(response.status().is_success(), "{}", response.status());
             let Exchange { wanted, copies } = serde_json::from_slice(response.body())?;
             let is_served = wanted.is_empty();

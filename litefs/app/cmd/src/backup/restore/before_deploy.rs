@@ -16,7 +16,7 @@ use serde_json::json;
 
 use super::{Args, FILES_NOTE, ask_primary, plan_all};
 use crate::backup::source::{First, post};
-use crate::{block_on, deploy};
+use crate::block_on;
 use litefs_api::releases::{failures, newest_first, show_outcome};
 use litefs_api::status::{Detail, Status};
 use litefs_base::{DbName, FILES_DB, shell};
@@ -37,8 +37,6 @@ struct Effect {
 
 pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
     let client = crate::member::client(args.source.node.url.clone());
-    // A node of an older version has a status too, but without the releases.
-    block_on(deploy::ask(&client))?;
     let (_, record) = find_deploy(&client, args)?;
     let source = (args.source.open(First::All))
         .context("nothing was restored: going back before a deploy needs a backup")?;
