@@ -1,4 +1,4 @@
-"""Drives the program `wan` (litefs/platform/wan), and computes what distance alone costs."""
+"""Drives the program `wan` (litefs/testing/wan), and computes what distance alone costs."""
 
 import ctypes
 import os

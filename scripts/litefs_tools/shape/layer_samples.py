@@ -7,24 +7,25 @@ from typing import Any
 
 from . import layers
 
-IN_LAYERS = "formats/ltx storage/db storage/store replication/proxy platform/cost platform/wan app/node testing/testkit testing/mutation"
+IN_LAYERS = "formats/ltx storage/db storage/store replication/proxy platform/cost testing/wan app/node testing/testkit testing/mutation"
 FOLDERS = [*layers.TOP_LEVEL, *(f"litefs/{folder}" for folder in IN_LAYERS.split())]
 # Dependencies as "FROM KIND TO", and a part of the one fault that they have.
 GRAPHS = [
     ("store normal db, db normal fuse, db build ltx, node normal cost, litefs normal node", None),
     ("db normal cost", "litefs-db (storage) -> litefs-cost (platform): crosses the wall"),
     ("proxy build node", "crosses the wall"),
-    ("consensus normal wan", "crosses the wall"),
+    ("consensus normal cost", "crosses the wall"),
     ("fuse dev litefs", "a test crosses the wall"),
     ("db normal consensus", "depends on a higher layer"),
     ("cost build node", "depends on a higher layer"),
     ("ltx dev proxy, cost dev node, db dev wan, db dev testkit, ltx normal mutation", None),
     ("node normal testkit", "only tests may use it"),
+    ("cost normal wan", "only tests may use it"),
     ("jepsen normal litefs, jepsen normal testkit, node dev jepsen", None),
     ("db dev testkit, testkit normal wan, testkit dev cost", None),
     ("db dev testkit, testkit normal jepsen, jepsen build cost", "(testing) -> litefs-cost"),
-    ("db normal mutation, mutation normal wan", "(testing) -> litefs-wan"),
-    ("db dev wan, wan normal cost", "(platform) -> litefs-cost"),
+    ("db normal mutation, mutation normal cost", "(testing) -> litefs-cost"),
+    ("db dev wan, wan normal cost", "(testing) -> litefs-cost"),
     ("store normal db, db normal cost", "litefs-db (storage) -> litefs-cost"),
     ("db normal outside", "is in no layer"),
 ]

@@ -6,7 +6,7 @@ graph: normal, build, optional, renamed and target-specific.
 - A crate depends only on its own layer and on lower ones.
 - No crate below the wall reaches one above it: not through a testing crate, and not by `#[path]`
   or `include!`.
-- Tests may also use testing crates, `FOR_ALL_TESTS`, and each crate on their side of the wall.
+- Tests may also use testing crates, and each crate on their side of the wall.
 - Only tests use testing crates, except for `FOR_ALL`.
 """
 
@@ -26,8 +26,6 @@ ABOVE_WALL = ("platform", "app")
 LAYERS = (*BELOW_WALL, *ABOVE_WALL, "testing")
 TOP_LEVEL = {"fuse": "storage", "consensus": "replication", "litefs": "app", "jepsen": "testing"}
 FOR_ALL = {"litefs-mutation"}
-# Simulations take their distances from it.
-FOR_ALL_TESTS = {"litefs-wan"}
 # Dependencies on a higher layer that are older than the rule. Add none.
 OLD_UPWARD = {("litefs-base", "litefs-fuse")}
 
@@ -88,7 +86,7 @@ def route_through_wall(crates: Crates, start: Dependency) -> list[Crate]:
     routes, seen = [[crates[start.folder]]], {start.folder}
     for route in routes:
         last = route[-1]
-        if last.layer in ABOVE_WALL and not (start.is_for_tests and last.name in FOR_ALL_TESTS):
+        if last.layer in ABOVE_WALL:
             return route
         if last.layer in BELOW_WALL:
             continue  # that crate gets the fault for its own dependencies

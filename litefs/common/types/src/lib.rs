@@ -5,6 +5,7 @@
 //! | [`Durability`] | `config` | `consensus` |
 //! | [`location::Location`] | `config` | `backup` |
 //! | [`observation::What`] | `db`, `cluster` | `incident` |
+//! | [`Region`] | `litefs dev`, `cost` | the tests' network `wan` |
 //! | [`Traffic`] | `net` | `cost` |
 //!
 //! This crate knows no other crate of litefs, and does no I/O.
@@ -12,7 +13,9 @@
 mod durability;
 pub mod location;
 pub mod observation;
+mod region;
 mod traffic;
 
 pub use durability::Durability;
+pub use region::Region;
 pub use traffic::Traffic;

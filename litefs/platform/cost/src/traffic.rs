@@ -3,7 +3,7 @@
 //! The constants were fitted to the IP packets of clusters with a secret, over IPv4 without loss.
 //! `scripts/bench cost` tests them on other layouts and rates. Run it after a change of a protocol.
 
-use litefs_wan::Region;
+use litefs_types::Region;
 
 use crate::MONTH_SECONDS;
 use crate::cluster::{Cluster, Durability, Node, Role};

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
-use litefs_wan::Region;
+use litefs_types::Region;
 
 use super::directory::{claim, make_dir};
 use super::evidence::Evidence;

@@ -6,7 +6,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
-use litefs_wan::Region;
+use litefs_types::Region;
 
 use super::plan::Plan;
 

@@ -55,7 +55,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::bail;
-use litefs_wan::Region;
+use litefs_types::Region;
 
 use super::dashboard::Relay;
 use super::node_process::{is_interrupted, stop_on_signals};

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use litefs_wan::Region;
+use litefs_types::Region;
 use serde_json::{Map, Value, json};
 
 use super::found::last_name;

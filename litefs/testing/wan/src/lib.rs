@@ -19,9 +19,8 @@ mod carrier;
 mod link;
 mod namespace;
 mod network;
-mod region;
 
 pub use link::{Link, Narrow, Wire};
+pub use litefs_types::Region;
 pub use namespace::Namespace;
 pub use network::{Network, address, cannot_run};
-pub use region::Region;
