@@ -259,8 +259,8 @@ bench: PACKAGES += $(if $(filter all site,$(BENCH)),podman runc netavark binutil
 bench: TRAINED := 1
 bench: PACKAGES += $(if $(IS_SHIPPED),binutils buildah rpm)
 bench: setup $(LITESTREAM) $(STORES) $(APPS)/python $(if $(IS_SHIPPED),dist)
-	$(BUILD) -p litefs-wan $(if $(IS_SHIPPED),,-p litefs)
-	$(if $(IS_SHIPPED),ln -f $(BIN)/wan $(dir $(SHIPPED)))
+	$(BUILD) -p litefs-bench -p litefs-wan $(if $(IS_SHIPPED),,-p litefs)
+	$(if $(IS_SHIPPED),ln -f $(BIN)/wan $(BIN)/litefs-bench $(dir $(SHIPPED)))
 	$(if $(HAS_PEERS),cargo build --release --locked --manifest-path benches/hiqlite/Cargo.toml --target-dir target/hiqlite)
 	cargo build --release --locked --manifest-path benches/hyper-floor/Cargo.toml --target-dir target/hyper-floor
 	@scripts/bench $(BENCH) --litefs $(if $(IS_SHIPPED),$(SHIPPED) $(if $(filter 1,$(TRAINED)),--trained),$(BIN)/litefs)

@@ -1,4 +1,4 @@
-"""Runs the benchmarks that `litefs bench` and the checks have, and prints them as tables."""
+"""Runs the benchmarks that `litefs-bench` and the checks have, and prints them as tables."""
 
 import re
 import subprocess
@@ -16,10 +16,12 @@ COLUMNS = ["median, ms", "shortest", "longest"]
 
 
 def bench(options: Options, *words: object) -> str:
-    command = [str(word) for word in (options.litefs, "bench", *words, "--dir", disk())]
+    program = options.test_tool("litefs-bench", "litefs-bench")
+    paths = ("--litefs", options.litefs, "--dir", disk())
+    command = [str(word) for word in (program, *words, *paths)]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     if done.returncode:
-        raise Failure(f"litefs bench {words[0]}: {done.stderr[-2000:]}")
+        raise Failure(f"litefs-bench {words[0]}: {done.stderr[-2000:]}")
     return done.stdout
 
 

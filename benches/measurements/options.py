@@ -4,6 +4,7 @@ import argparse
 from dataclasses import dataclass
 from pathlib import Path
 
+from litefs_tools.harness.errors import Failure
 from litefs_tools.harness.paths import TARGET
 
 from . import directories, runtimes, sqlbench, systems
@@ -135,6 +136,13 @@ class Options:
     is_verbose: bool
     # Of `instructions`.
     update: bool
+
+    def test_tool(self, name: str, package: str) -> Path:
+        """Finds a program of litefs/testing: beside litefs, or else in any build."""
+        for place in (self.litefs.parent, TARGET / "measure", TARGET / "debug"):
+            if (place / name).exists():
+                return place / name
+        raise Failure(f"{name} is missing; run: cargo build --profile measure -p {package}")
 
 
 def words(text: str) -> list[str]:

@@ -15,9 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from litefs_tools.harness.distance import Distance, Network, region_of
-from litefs_tools.harness.errors import Failure
 from litefs_tools.harness.nodes import Node
-from litefs_tools.harness.paths import TARGET
 from litefs_tools.harness.processes import Process, scratch, stop
 from litefs_tools.harness.programs import need
 from litefs_tools.harness.waiting import wait_for
@@ -72,7 +70,7 @@ class Site:
         self.options, self.layout, self.program, self.top = options, layout, program, top
         self.regions, self.home = [*layout.voters, *layout.followers], layout.voters[0]
         hosts = [*self.regions, *layout.spares]
-        self.network = Network(wan_program(options), hosts, top / "wan.log")
+        self.network = Network(options.test_tool("wan", "litefs-wan"), hosts, top / "wan.log")
         self.peers = list(layout.voters)
         self.distance = Distance(self.network, layout.voters)
         self.nodes: dict[str, Process] = {}  # those that run
@@ -228,14 +226,6 @@ class Site:
             self.options.logs.mkdir(parents=True, exist_ok=True)
             for log in self.top.glob("*.*.log"):
                 shutil.copy(log, self.options.logs / f"{self.layout.name}.{log.name}")
-
-
-def wan_program(options: Options) -> Path:
-    places = [options.litefs.parent, TARGET / "measure", TARGET / "debug"]
-    for place in places:
-        if (place / "wan").exists():
-            return place / "wan"
-    raise Failure("the program wan is missing; run: cargo build --profile measure -p litefs-wan")
 
 
 @contextmanager

@@ -287,7 +287,7 @@ fn shape(command: &str) -> BTreeSet<&str> {
     let words: Vec<&str> = command.split_whitespace().skip(1).collect();
     let is_group = matches!(
         words.first(),
-        Some(&("backup" | "cluster" | "lost" | "bench" | "secret" | "token"))
+        Some(&("backup" | "cluster" | "lost" | "secret" | "token"))
     );
     let own = words
         .into_iter()
@@ -341,9 +341,6 @@ fn every_command_in_the_manual_is_run_with_its_flags_by_an_integration_test() {
                 .map(|(at, _)| shape(&line[at..]))
         })
         .collect();
-    // `it::cli_cluster` runs these, which start clusters of their own.
-    run.push(shape("litefs bench failover --kills --handoffs"));
-    run.push(shape("litefs bench start --starts --mib --dir"));
     // `it::adoption` runs these.
     run.push(shape("litefs adopt --nothing --config"));
     run.push(shape("litefs leave --as-before --config"));

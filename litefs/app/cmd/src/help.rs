@@ -44,9 +44,6 @@ const EXAMPLES: &[(&str, &[&str])] = &[
     ("promote", &["promote --url http://node2:20202"]),
     ("deploy", &["deploy --url http://node2:20202"]),
     ("drain", &["drain", "drain --idle 15s --timeout 1m", "drain --undo"]),
-    ("bench", &["bench failover"]),
-    ("bench failover", &["bench failover --kills 5 --handoffs 5"]),
-    ("bench start", &["bench start --starts 5"]),
     ("lost", &["lost list"]),
     ("lost list", &["lost list --url http://node1:20202"]),
     ("lost show", &["lost show 3fa9 --pages"]),
@@ -79,7 +76,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Watch", &["status", "health", "dashboard", "pages", "incidents", "cost"]),
     ("Copy and restore data", &["import", "export", "backup", "restore", "branch", "verify", "lost", "adopt", "leave"]),
     ("Change the cluster", &["cluster", "handoff", "promote", "deploy", "drain", "secret", "token"]),
-    ("Other", &["bench", "version", "completions"]),
+    ("Other", &["version", "completions"]),
 ];
 
 /// Returns the whole command line, with an example under the help of each command.

@@ -7,7 +7,6 @@
 
 mod adopt;
 mod backup;
-mod bench;
 mod changes;
 mod child;
 mod cluster;
@@ -36,7 +35,7 @@ pub mod logging;
 mod lost;
 mod member;
 mod mount;
-mod node_process;
+pub mod node_process;
 mod output;
 mod pages;
 mod recover;
@@ -98,7 +97,6 @@ enum Command {
     Stamp(stamp::Args),
     Deploy(deploy::Args),
     Drain(drain::Args),
-    Bench(bench::Args),
     Lost(lost::Args),
     Verify(verify::Args),
     Wait(wait::Args),
@@ -182,7 +180,6 @@ pub fn main(args: impl IntoIterator<Item = OsString>, node: RunNode) -> i32 {
         Command::Stamp(args) => stamp::run(&args),
         Command::Deploy(args) => block_on(deploy::run(&args)),
         Command::Drain(args) => block_on(drain::run(&args)),
-        Command::Bench(args) => bench::run(&args),
         Command::Lost(args) => block_on(lost::run(&args)),
         Command::Verify(args) => verify::run(&args),
         Command::Wait(args) => block_on(wait::run(&args)),

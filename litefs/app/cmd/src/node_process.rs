@@ -1,4 +1,4 @@
-//! A node that runs as a child of this command, for `litefs dev` and `litefs bench`.
+//! A node that runs as a child of this command, for `litefs dev` and `litefs-bench`.
 
 use std::fs::File;
 use std::io;
@@ -18,12 +18,13 @@ const POLL: Duration = Duration::from_millis(5);
 /// Whether a signal has asked this command to stop. Every wait looks at it.
 static INTERRUPTED: AtomicBool = AtomicBool::new(false);
 
-pub(super) fn is_interrupted() -> bool {
+/// Returns whether a signal has asked this command to stop.
+pub fn is_interrupted() -> bool {
     INTERRUPTED.load(Ordering::Acquire)
 }
 
 /// Lets a signal end the waits of this command, which then stops its nodes in order.
-pub(super) fn stop_on_signals() -> anyhow::Result<()> {
+pub fn stop_on_signals() -> anyhow::Result<()> {
     let runtime = crate::runtime()?;
     let mut signals = runtime.block_on(async { Signals::install() })?;
     std::thread::spawn(move || {
@@ -41,7 +42,7 @@ pub(super) fn stop_on_signals() -> anyhow::Result<()> {
 }
 
 /// Waits for something to become true.
-pub(super) fn wait_until(
+pub fn wait_until(
     what: &str,
     patience: Duration,
     mut is_so: impl FnMut() -> anyhow::Result<bool>,
@@ -61,25 +62,26 @@ pub(super) fn wait_until(
 }
 
 /// Opens the log of a node for appending.
-pub(super) fn open_log(path: &Path) -> anyhow::Result<File> {
+pub fn open_log(path: &Path) -> anyhow::Result<File> {
     let file = File::options().create(true).append(true).open(path);
     file.with_context(|| format!("open {}", path.display()))
 }
 
 /// The process of a node, while it has one, and its mount point.
-pub(super) struct NodeProcess {
+pub struct NodeProcess {
     mount: PathBuf,
     child: Option<Child>,
 }
 
 impl NodeProcess {
-    pub(super) fn new(mount: PathBuf) -> NodeProcess {
+    /// Starts no process yet.
+    pub fn new(mount: PathBuf) -> NodeProcess {
         NodeProcess { mount, child: None }
     }
 
-    /// Returns the command that runs a node with this file.
-    pub(super) fn command(config: &Path) -> anyhow::Result<Command> {
-        let mut command = Command::new(std::env::current_exe().context("find this program")?);
+    /// Returns the command that runs the program `litefs` as a node with this file.
+    pub fn command(litefs: &Path, config: &Path) -> Command {
+        let mut command = Command::new(litefs);
         command
             .args(["mount", "--no-expand-env", "--config"])
             .arg(config)
@@ -90,34 +92,35 @@ impl NodeProcess {
         let end_with_parent = || Ok(set_parent_process_death_signal(Some(Signal::TERM))?);
         // SAFETY: between fork and exec only a system call is made.
         unsafe { command.pre_exec(end_with_parent) };
-        Ok(command)
+        command
     }
 
     /// Starts the node. It ends with the calling thread (`PR_SET_PDEATHSIG`, prctl(2)), so call this
     /// on the main one.
-    pub(super) fn start(&mut self, command: &mut Command) -> anyhow::Result<()> {
+    pub fn start(&mut self, command: &mut Command) -> anyhow::Result<()> {
         self.child = Some(command.spawn().context("start a node")?);
         Ok(())
     }
 
-    pub(super) fn mount(&self) -> &Path {
+    /// Returns the mount point.
+    pub fn mount(&self) -> &Path {
         &self.mount
     }
 
     /// Returns whether the node was started, and its end has not been seen.
-    pub(super) fn is_started(&self) -> bool {
+    pub fn is_started(&self) -> bool {
         self.child.is_some()
     }
 
     /// Returns how the node has ended by itself, once.
-    pub(super) fn take_end(&mut self) -> Option<ExitStatus> {
+    pub fn take_end(&mut self) -> Option<ExitStatus> {
         let status = self.child.as_mut()?.try_wait().ok()??;
         self.child = None;
         Some(status)
     }
 
     /// Asks the node to stop.
-    pub(super) fn terminate(&self) {
+    pub fn terminate(&self) {
         if let Some(child) = &self.child {
             // The process may have ended already.
             let _ = kill_process(Pid::from_child(child), Signal::TERM);
@@ -125,7 +128,7 @@ impl NodeProcess {
     }
 
     /// Kills the node, and returns when that was.
-    pub(super) fn kill(&mut self) -> anyhow::Result<Instant> {
+    pub fn kill(&mut self) -> anyhow::Result<Instant> {
         let mut child = self.child.take().context("the node does not run")?;
         let at = Instant::now();
         let killed = child.kill();
@@ -135,7 +138,7 @@ impl NodeProcess {
     }
 
     /// Waits for the node's end, and kills it at the deadline. Returns whether its mount is gone.
-    pub(super) fn finish(&mut self, deadline: Instant) -> bool {
+    pub fn finish(&mut self, deadline: Instant) -> bool {
         while self.is_started() && self.take_end().is_none() {
             if Instant::now() >= deadline && self.kill().is_ok() {
                 eprintln!(

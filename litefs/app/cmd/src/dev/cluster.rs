@@ -718,7 +718,8 @@ impl Cluster {
             .plan
             .variables(site)
             .map(|(name, _, value)| (name, value));
-        let mut command = NodeProcess::command(&config)?;
+        let litefs = std::env::current_exe().context("find this program")?;
+        let mut command = NodeProcess::command(&litefs, &config);
         command
             .envs(self.plan.program.inherited(site))
             .envs(variables)

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use rusqlite::{Connection, ErrorCode};
 
-use crate::node_process::is_interrupted;
+use litefs_cmd::node_process::is_interrupted;
 
 /// How long a program waits for its turn. A failover or a handoff that takes longer fails its
 /// transaction.

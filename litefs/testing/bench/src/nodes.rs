@@ -1,5 +1,4 @@
-//! A throw-away cluster of processes of this very program. Dropping it ends them, unmounts, and
-//! removes the files.
+//! A throw-away cluster of litefs. Dropping it ends the nodes, unmounts, and removes the files.
 
 use std::fs;
 use std::net::TcpListener;
@@ -9,8 +8,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail};
 use rusqlite::Connection;
 
-use crate::node_process::{NodeProcess, is_interrupted, open_log, stop_on_signals, wait_until};
 use litefs_api::status::{NodeRole, NodeRow, Status};
+use litefs_cmd::node_process::{
+    NodeProcess, is_interrupted, open_log, stop_on_signals, wait_until,
+};
 use litefs_config::NodeUrl;
 use litefs_rpc::client::{Client, path_with_query};
 use litefs_rpc::cluster::{Overview, Peer};
@@ -27,6 +28,30 @@ const LOG_LINES: usize = 25;
 /// The database that is written.
 pub(super) const DB: &str = "bench.db";
 
+/// The program to measure, and the place of its cluster.
+#[derive(Debug, clap::Args)]
+pub(super) struct Paths {
+    /// The litefs to measure. The default is the one beside this program.
+    #[arg(long, value_name = "PATH")]
+    litefs: Option<PathBuf>,
+    /// Where to create the cluster's directory. The default is the system's temporary directory.
+    #[arg(long, value_name = "DIR")]
+    dir: Option<PathBuf>,
+}
+
+impl Paths {
+    fn litefs(&self) -> anyhow::Result<PathBuf> {
+        let own = std::env::current_exe().context("find this program")?;
+        let path = (self.litefs.clone()).unwrap_or_else(|| own.with_file_name("litefs"));
+        path.canonicalize().with_context(|| {
+            format!(
+                "find {}; build it, or name it with --litefs",
+                path.display()
+            )
+        })
+    }
+}
+
 /// How a node differs from the default one.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Setup {
@@ -38,6 +63,7 @@ pub(super) struct Setup {
 }
 
 pub(super) struct Node {
+    litefs: PathBuf,
     dir: PathBuf,
     url: NodeUrl,
     pub(super) proxy_port: u16,
@@ -45,6 +71,7 @@ pub(super) struct Node {
 }
 
 pub(super) struct Nodes {
+    litefs: PathBuf,
     /// Made by us, and removed with all that is in it.
     dir: PathBuf,
     pub(super) nodes: Vec<Node>,
@@ -53,29 +80,27 @@ pub(super) struct Nodes {
 impl Nodes {
     /// Starts a cluster in a new directory, and returns once all nodes are voters.
     ///
-    /// The directory is created in `parent`, or by default in the system's temporary directory.
     /// This function also installs the signal handlers that interrupt the benchmark.
-    pub(super) fn start(
-        parent: Option<&Path>,
-        count: usize,
-        setup: Setup,
-    ) -> anyhow::Result<Nodes> {
-        let parent = parent.map_or_else(std::env::temp_dir, Path::to_owned);
+    pub(super) fn start(paths: &Paths, count: usize, setup: Setup) -> anyhow::Result<Nodes> {
+        let litefs = paths.litefs()?;
+        let parent = paths.dir.clone().unwrap_or_else(std::env::temp_dir);
         let parent =
             std::path::absolute(&parent).with_context(|| format!("find {}", parent.display()))?;
         stop_on_signals()?;
         let dir = parent.join(format!("litefs-bench-{:016x}", rand::random::<u64>()));
         fs::create_dir(&dir).with_context(|| format!("create {}", dir.display()))?;
         let mut nodes = Nodes {
+            litefs,
             dir,
             nodes: Vec::new(),
         };
-        crate::secret::create(&nodes.dir.join("secret"))?;
+        litefs_security::create_secret_file(&nodes.dir.join("secret"))
+            .context("create a secret")?;
         let ports = free_ports(2 * count)?;
         let (ports, proxy_ports) = ports.split_at(count);
         let urls: Vec<NodeUrl> = ports.iter().copied().map(local_url).collect();
         for (i, proxy_port) in proxy_ports.iter().enumerate() {
-            let node = Node::prepare(&nodes.dir, i, &urls, *proxy_port, setup)?;
+            let node = Node::prepare(&nodes, i, &urls, *proxy_port, setup)?;
             nodes.nodes.push(node);
         }
         for node in &mut nodes.nodes {
@@ -91,7 +116,7 @@ impl Nodes {
         let (ports, i) = (free_ports(2)?, self.nodes.len());
         let urls = self.nodes.iter().map(|node| node.url.clone());
         let urls: Vec<NodeUrl> = urls.chain([local_url(ports[0])]).collect();
-        let node = Node::prepare(&self.dir, i, &urls, ports[1], setup)?;
+        let node = Node::prepare(self, i, &urls, ports[1], setup)?;
         self.nodes.push(node);
         Ok(&mut self.nodes[i])
     }
@@ -187,27 +212,27 @@ impl Drop for Nodes {
             is_unmounted &= node.process.finish(deadline);
         }
         if is_unmounted && let Err(error) = fs::remove_dir_all(&self.dir) {
-            eprintln!("litefs: remove {}: {error}", self.dir.display());
+            eprintln!("litefs-bench: remove {}: {error}", self.dir.display());
         }
     }
 }
 
 impl Node {
     fn prepare(
-        parent: &Path,
+        cluster: &Nodes,
         i: usize,
         urls: &[NodeUrl],
         proxy_port: u16,
         setup: Setup,
     ) -> anyhow::Result<Node> {
-        let dir = parent.join(format!("node{i}"));
+        let dir = cluster.dir.join(format!("node{i}"));
         let mount = dir.join("mnt");
         fs::create_dir_all(&mount).with_context(|| format!("create {}", mount.display()))?;
         let mut config = serde_json::json!({
             "data": { "dir": dir.join("data") },
             "fuse": { "dir": mount },
             "http": { "addr": urls[i].authority() },
-            "security": { "secret-file": parent.join("secret") },
+            "security": { "secret-file": cluster.dir.join("secret") },
             "lease": {
                 "type": "raft",
                 "candidate": !setup.is_follower,
@@ -232,6 +257,7 @@ impl Node {
         fs::write(&path, config.to_string())
             .with_context(|| format!("write {}", path.display()))?;
         Ok(Node {
+            litefs: cluster.litefs.clone(),
             dir,
             url: urls[i].clone(),
             proxy_port,
@@ -242,7 +268,7 @@ impl Node {
     /// Starts the process. Must be called by the main thread, with whose end the node ends too.
     pub(super) fn start(&mut self) -> anyhow::Result<()> {
         let log = open_log(&self.dir.join("log"))?;
-        let mut command = NodeProcess::command(&self.dir.join("litefs.yml"))?;
+        let mut command = NodeProcess::command(&self.litefs, &self.dir.join("litefs.yml"));
         command
             .env_remove("RUST_LOG")
             .stdout(log.try_clone()?)
@@ -265,7 +291,8 @@ impl Node {
         ask: impl AsyncFnOnce(Client) -> Result<T, litefs_rpc::client::ClientError>,
     ) -> anyhow::Result<T> {
         let client = Client::with_dialer(self.url.clone(), &litefs_net::Dialer::Local);
-        crate::block_on(async {
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        runtime.enable_all().build()?.block_on(async {
             match tokio::time::timeout(REQUEST, ask(client)).await {
                 Ok(answer) => Ok(answer?),
                 Err(_) => bail!("no answer within {REQUEST:?}"),

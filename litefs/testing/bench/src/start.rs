@@ -1,18 +1,17 @@
-//! `litefs bench start`: how long the first client of a new, empty node waits.
+//! `litefs-bench start`: how long the first client of a new, empty node waits.
 //!
 //! The clock starts before the node's process does. A client asks the node's proxy without a pause,
 //! until the primary's program has answered through it, and then until its own program answers.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
-use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
 
-use super::nodes::{Nodes, Setup, check_host};
+use super::nodes::{Nodes, Paths, Setup, check_host};
 use super::report::Distribution;
-use crate::node_process::wait_until;
+use litefs_cmd::node_process::wait_until;
 
 /// How long a node may take to copy the database.
 const PATIENCE: Duration = Duration::from_secs(600);
@@ -33,9 +32,8 @@ pub(super) struct Args {
     /// Size of the database in MiB. The cluster needs eight times as much on disk.
     #[arg(long, value_name = "N", default_value_t = 1024)]
     mib: u32,
-    /// Where to create the cluster's directory. The default is the system's temporary directory.
-    #[arg(long, value_name = "DIR")]
-    dir: Option<PathBuf>,
+    #[command(flatten)]
+    paths: Paths,
 }
 
 pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
@@ -44,7 +42,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
         program_port: Some(serve(THEIRS)?),
         ..Setup::default()
     };
-    let mut nodes = Nodes::start(args.dir.as_deref(), 3, setup)?;
+    let mut nodes = Nodes::start(&args.paths, 3, setup)?;
     let times = measure(args, &mut nodes);
     nodes.finish(times.is_err());
     let (first, own) = times?.into_iter().unzip();

@@ -1,4 +1,4 @@
-//! `litefs bench failover`: for how long nobody can write when the primary dies, and when it hands
+//! `litefs-bench failover`: for how long nobody can write when the primary dies, and when it hands
 //! over.
 //!
 //! | what | measured |
@@ -10,7 +10,6 @@
 //! lose what no other node had yet when a primary was killed.
 
 use std::collections::HashSet;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -19,9 +18,9 @@ use anyhow::{Context as _, bail};
 use rusqlite::Connection;
 
 use super::load::{Rows, Writers};
-use super::nodes::{DB, Nodes, Setup, check_host};
+use super::nodes::{DB, Nodes, Paths, Setup, check_host};
 use super::report::Distribution;
-use crate::node_process::{is_interrupted, wait_until};
+use litefs_cmd::node_process::{is_interrupted, wait_until};
 use litefs_config::{DURABILITY_REMEDY, TTL_RANGE, parse_durability, parse_duration};
 
 /// How long the primary is written before it is killed.
@@ -51,9 +50,8 @@ pub(super) struct Args {
     /// The nodes' lease.ttl, from 200ms to 1m. The default is that of litefs.yml.
     #[arg(long, value_name = "DURATION", value_parser = parse_ttl)]
     lease_ttl: Option<Duration>,
-    /// Where to create the cluster's directory. The default is the system's temporary directory.
-    #[arg(long, value_name = "DIR")]
-    dir: Option<PathBuf>,
+    #[command(flatten)]
+    paths: Paths,
 }
 
 fn parse_ttl(text: &str) -> Result<Duration, String> {
@@ -83,7 +81,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
         ttl: args.lease_ttl,
         ..Setup::default()
     };
-    let mut nodes = Nodes::start(args.dir.as_deref(), usize::from(args.nodes), setup)?;
+    let mut nodes = Nodes::start(&args.paths, usize::from(args.nodes), setup)?;
     let mut outcome = Outcome::default();
     let end = measure(args, &mut nodes, &mut outcome);
     nodes.finish(end.is_err());
