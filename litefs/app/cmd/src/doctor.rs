@@ -7,12 +7,12 @@ use anyhow::Context as _;
 
 use crate::exit;
 use litefs_api::status::Detail;
+use litefs_base::paragraph;
 use litefs_config::{self as config, ConfigError, NodeUrl, Resolved};
 use litefs_doctor::machine::{self, Load};
 use litefs_doctor::{self as doctor, Finding, Severity, host, settings};
 use litefs_rpc::client::ClientError;
 
-const WIDTH: usize = 100;
 /// The packages install the manual in this directory, as `docs`.
 const INSTALLED_DOCS: &str = "/usr/share/doc/litefs";
 
@@ -213,24 +213,6 @@ pub(super) fn show_finding(finding: &Finding) -> String {
         + &paragraph("  fix    ", &fix)
 }
 
-/// Wraps a text behind its label. Text between backticks stays on one line, so it can be copied.
-pub(super) fn paragraph(label: &str, text: &str) -> String {
-    let (mut out, mut line) = (String::new(), label.to_owned());
-    let mut is_code = false;
-    let words = text.split(|c| {
-        is_code ^= c == '`';
-        c == ' ' && !is_code
-    });
-    for word in words {
-        if line.len() > label.len() && line.len() + word.len() > WIDTH {
-            out += &format!("{}\n", line.trim_end());
-            line = " ".repeat(label.len());
-        }
-        line.extend(word.chars().filter(|c| !c.is_control()).chain([' ']));
-    }
-    out + line.trim_end() + "\n"
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -241,15 +223,6 @@ mod tests {
         assert_eq!(
             with_url(fix, &NodeUrl::new("a", 1)),
             "Run `litefs cluster durability gated --url http://a:1`, not `litefs init`."
-        );
-    }
-
-    #[test]
-    fn a_command_in_a_fix_is_not_broken_and_no_control_character_reaches_the_terminal() {
-        let words = "word ".repeat(18);
-        assert_eq!(
-            paragraph("fix  ", &format!("{words}`a long command` ends\x1b")),
-            format!("fix  {}\n     `a long command` ends\n", words.trim_end())
         );
     }
 }

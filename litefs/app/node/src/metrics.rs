@@ -138,9 +138,7 @@ fn cpu_seconds() -> Option<f64> {
 }
 
 fn resident_bytes() -> Option<f64> {
-    let status = std::fs::read_to_string("/proc/self/status").ok()?;
-    let kib = status.split_once("VmRSS:")?.1.split_whitespace().next()?;
-    Some(kib.parse::<f64>().ok()? * 1024.0)
+    Some(litefs_base::status_field::<f64>("self", "VmRSS")? * 1024.0)
 }
 
 fn open_files() -> Option<f64> {

@@ -1,5 +1,15 @@
 //! Reads the state of a process or a thread from /proc (proc_pid_stat(5)).
 
+/// Reads the number of a field, such as `Tgid`, from `/proc/ID/status` (proc_pid_status(5)). Sizes
+/// are in KiB.
+pub fn status_field<T: std::str::FromStr>(id: impl std::fmt::Display, name: &str) -> Option<T> {
+    // The name of the process may contain any byte.
+    let bytes = std::fs::read(format!("/proc/{id}/status")).ok()?;
+    let text = String::from_utf8_lossy(&bytes);
+    let value = (text.lines()).find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?;
+    value.split_whitespace().next()?.parse().ok()
+}
+
 /// The fields that litefs uses.
 #[derive(Debug, PartialEq, Eq)]
 pub struct ProcessStat {

@@ -1,35 +1,35 @@
 //! Patterns for paths of requests and names of cookies.
 
 /// A whole path or the name of a cookie, in which `*` stands for any characters.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PathPattern(String);
+// `?` must stay literal. So NUL, which no litefs.yml has, stands for a single character.
+#[derive(Debug, Clone, PartialEq)]
+pub struct PathPattern(wildmatch::WildMatchPattern<'*', '\0'>);
+
+impl Eq for PathPattern {}
 
 impl PathPattern {
     /// Takes the pattern as the config file has it.
     #[must_use]
     pub fn new(text: String) -> PathPattern {
-        PathPattern(text)
+        PathPattern(wildmatch::WildMatchPattern::new(&text))
     }
 
-    /// Whether it matches a whole path. Takes time in proportion to the path times the pattern's
-    /// parts.
+    /// Returns whether it matches a whole path. It takes at most the path's length times the
+    /// pattern's.
     #[must_use]
     pub fn matches(&self, path: &str) -> bool {
-        let mut parts = self.0.split('*');
-        let first = parts.next().unwrap_or_default();
-        let Some(mut rest) = path.strip_prefix(first) else {
-            return false;
-        };
-        let Some(last) = parts.next_back() else {
-            return rest.is_empty();
-        };
-        for part in parts {
-            // The leftmost place leaves the most for those that follow.
-            match rest.find(part) {
-                Some(at) => rest = &rest[at + part.len()..],
-                None => return false,
-            }
-        }
-        rest.ends_with(last)
+        self.0.matches(path)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_star_stands_for_other_characters() {
+        let matches = |pattern: &str, path| PathPattern::new(pattern.into()).matches(path);
+        assert!(matches("/*.png", "/a/ö.png") && !matches("/*.png", "/a.png.gz"));
+        assert!(matches("/a?", "/a?") && !matches("/a?", "/ab"));
     }
 }

@@ -146,9 +146,7 @@ fn line(value: &Value) -> Bytes {
 
 /// Prints milliseconds since 1970 as UTC.
 pub fn rfc3339(ms: i64) -> String {
-    let at = time::UtcDateTime::UNIX_EPOCH.saturating_add(time::Duration::milliseconds(ms));
-    let (date, (hour, minute, second, milli)) = (at.date(), at.as_hms_milli());
-    format!("{date}T{hour:02}:{minute:02}:{second:02}.{milli:03}Z")
+    litefs_incident::show_time(ms).replace(' ', "T") + "Z"
 }
 
 #[cfg(test)]

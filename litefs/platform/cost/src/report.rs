@@ -109,7 +109,11 @@ impl Report {
             .map(|it| [it.text.clone(), difference(it.price), it.effect.clone()]);
         lines.extend(table(["WITH", &self.currency, "EFFECT"], changes));
         lines.extend((!self.notes.is_empty()).then(String::new));
-        lines.extend(self.notes.iter().flat_map(|note| wrapped("note: ", note)));
+        let notes = self
+            .notes
+            .iter()
+            .map(|note| litefs_base::paragraph("note: ", note));
+        lines.extend(String::from_iter(notes).lines().map(str::to_owned));
         lines
     }
 }
@@ -165,20 +169,6 @@ fn table(header: [&str; 3], rows: impl Iterator<Item = [String; 3]>) -> Vec<Stri
     let lines =
         (rows.iter()).map(|[name, price, text]| format!("{name:<left$}  {price:>right$}  {text}"));
     [String::new()].into_iter().chain(lines).collect()
-}
-
-fn wrapped(label: &str, text: &str) -> Vec<String> {
-    let mut lines = vec![label.trim_end().to_owned()];
-    for word in text.split(' ') {
-        match lines
-            .last_mut()
-            .filter(|line| line.len() + word.len() < WIDTH)
-        {
-            Some(line) => line.extend([" ", word]),
-            None => lines.push(" ".repeat(label.len()) + word),
-        }
-    }
-    lines
 }
 
 fn difference(price: f64) -> String {

@@ -1,5 +1,7 @@
 //! Words for facts, times and numbers.
 
+use jiff::Timestamp;
+
 use crate::{Ending, Topic, What};
 
 /// Replaces control characters, so that a name cannot break a line or steer a terminal.
@@ -11,9 +13,13 @@ pub fn plain(text: &str) -> String {
 /// Returns a time in UTC, to the millisecond: `2026-12-01 14:00:03.250`.
 #[must_use]
 pub fn show_time(ms: i64) -> String {
-    let at = time::UtcDateTime::UNIX_EPOCH.saturating_add(time::Duration::milliseconds(ms));
-    let (date, (hour, minute, second, milli)) = (at.date(), at.as_hms_milli());
-    format!("{date} {hour:02}:{minute:02}:{second:02}.{milli:03}")
+    let nearest = if ms < 0 {
+        Timestamp::MIN
+    } else {
+        Timestamp::MAX
+    };
+    let at = Timestamp::from_millisecond(ms).unwrap_or(nearest);
+    at.strftime("%Y-%m-%d %H:%M:%S%.3f").to_string()
 }
 
 /// Returns a duration in its one or two largest units.

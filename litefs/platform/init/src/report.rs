@@ -1,5 +1,6 @@
 //! Prints the plan, for people and as JSON.
 
+use litefs_base::paragraph;
 use std::path::Path;
 
 use serde_json::json;
@@ -10,7 +11,6 @@ use crate::quote;
 
 /// A longer value has its reason on the next line.
 const VALUE_WIDTH: usize = 30;
-const PAGE_WIDTH: usize = 100;
 
 /// How a run ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -78,33 +78,14 @@ fn difference(change: &Change) -> Option<String> {
     (change.action == Action::Conflict).then(text)
 }
 
-/// Breaks `text` into lines. All but the first begin with `indent` spaces. Text between backticks
-/// stays on one line, so it can be copied.
-fn wrap(text: &str, indent: usize) -> String {
-    let (mut out, mut column) = (String::new(), indent);
-    let mut is_code = false;
-    let is_gap = |c| {
-        is_code ^= c == '`';
-        c == ' ' && !is_code
-    };
-    for word in text.split(is_gap) {
-        if column > indent && column + word.len() > PAGE_WIDTH {
-            out = format!("{}\n{:indent$}", out.trim_end(), "");
-            column = indent;
-        }
-        out.extend([word, " "]);
-        column += word.len() + 1;
-    }
-    out.trim_end().to_owned()
-}
-
 fn row(topic: &str, value: &str, reason: &str) -> String {
     // Text from the project must not steer the terminal.
     let plain = |text: &str| text.replace(char::is_control, " ");
-    let indent = VALUE_WIDTH + 16;
-    let (value, reason) = (plain(value), wrap(&plain(reason), indent));
+    let (value, indent) = (plain(value), " ".repeat(VALUE_WIDTH + 16));
+    let reason = paragraph(&indent, &plain(reason));
+    let reason = reason.trim();
     match value.chars().count() > VALUE_WIDTH {
-        true => format!("  {topic:<11} {value}\n{:indent$}{reason}\n", ""),
+        true => format!("  {topic:<11} {value}\n{indent}{reason}\n"),
         false => format!("  {topic:<11} {value:<VALUE_WIDTH$}  {reason}\n"),
     }
 }
@@ -132,7 +113,7 @@ pub(crate) fn plan(plan: &Plan) -> String {
         out += "\nBefore you deploy\n";
     }
     for warning in warnings {
-        out += &format!("  - {}\n", wrap(&warning.replace(char::is_control, " "), 4));
+        out += &paragraph("  - ", &warning.replace(char::is_control, " "));
     }
     out
 }

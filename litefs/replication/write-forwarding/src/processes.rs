@@ -26,9 +26,7 @@ pub(crate) fn is_outsider(mut pid: u32) -> bool {
 
 /// Returns the process of a thread (proc_pid_status(5)).
 pub(crate) fn of_thread(thread: u32) -> Option<u32> {
-    let status = std::fs::read_to_string(format!("/proc/{thread}/status")).ok()?;
-    let id = status.lines().find_map(|line| line.strip_prefix("Tgid:"))?;
-    id.trim().parse().ok()
+    litefs_base::status_field(thread, "Tgid")
 }
 
 pub(crate) fn name(pid: u32) -> Option<String> {

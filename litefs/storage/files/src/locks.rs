@@ -17,6 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use litefs_base::status_field;
 use litefs_fuse::{KnownFile, OpenRequest, Opener};
 use rustix::fs::{AtFlags, CWD, StatxFlags, makedev, statx};
 
@@ -179,13 +180,13 @@ impl Locks<'_> {
     /// Returns whether a thread's process, or a parent such as flock(1), has locked a file that it
     /// opened before a moment.
     fn holds_lock(self, thread: u32, since: Instant) -> bool {
-        let first = status_field(thread, "Tgid:");
+        let first = status_field::<u32>(thread, "Tgid");
         let family = Vec::from_iter(std::iter::successors(first, |it| {
-            status_field(*it, "PPid:")
+            status_field::<u32>(*it, "PPid")
         }));
         let is_theirs = |opener: &Opener| {
             opener.at <= since
-                && status_field(opener.thread, "Tgid:").is_some_and(|it| family.contains(&it))
+                && status_field::<u32>(opener.thread, "Tgid").is_some_and(|it| family.contains(&it))
         };
         let mut open = self.open_files();
         open.retain(|file| file.openers().iter().any(is_theirs));
@@ -243,16 +244,9 @@ impl Locks<'_> {
         let is_ours = |lock: &ListedLock| {
             Ok(lock.dev) == dev && files.iter().any(|file| file.ino() == lock.ino)
         };
-        let processes = (openers.iter()).filter_map(|it| status_field(it.thread, "Tgid:"));
+        let processes = (openers.iter()).filter_map(|it| status_field::<u32>(it.thread, "Tgid"));
         ListedLock::all().iter().any(is_ours)
             || (BTreeSet::from_iter(processes).into_iter())
                 .any(|pid| ListedLock::of_process(pid).iter().any(is_ours))
     }
-}
-
-/// Reads a number from proc_pid_status(5).
-fn status_field(thread: u32, name: &str) -> Option<u32> {
-    let status = std::fs::read_to_string(format!("/proc/{thread}/status")).ok()?;
-    let value = status.lines().find_map(|line| line.strip_prefix(name))?;
-    value.trim().parse().ok()
 }

@@ -168,9 +168,7 @@ fn descriptor_number(entry: &fs::DirEntry) -> Option<RawFd> {
 }
 
 fn process_of(thread: u32) -> Option<i32> {
-    let status = fs::read_to_string(format!("/proc/{thread}/status")).ok()?;
-    let line = status.lines().find_map(|l| l.strip_prefix("Tgid:"))?;
-    line.trim().parse().ok()
+    litefs_base::status_field(thread, "Tgid")
 }
 
 /// Keeps those whose file is of a database, in a mount that has no daemon.

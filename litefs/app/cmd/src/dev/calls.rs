@@ -297,9 +297,7 @@ fn with_regions_port(call: &libc::seccomp_notif, region: &Region) -> Option<i32>
     }
     address[2..4].copy_from_slice(&region.to.to_be_bytes());
     // The call names a thread, and a pidfd needs its process.
-    let status = fs::read_to_string(format!("/proc/{}/status", call.pid)).ok()?;
-    let process = status.lines().find_map(|line| line.strip_prefix("Tgid:"))?;
-    let process = Pid::from_raw(process.trim().parse().ok()?)?;
+    let process = Pid::from_raw(litefs_base::status_field(call.pid, "Tgid")?)?;
     let process = pidfd_open(process, PidfdFlags::empty()).ok()?;
     let socket = pidfd_getfd(process, fd as i32, PidfdGetfdFlags::empty()).ok()?;
     let make = if is_bind { libc::bind } else { libc::connect };

@@ -6,7 +6,7 @@ use super::found;
 use super::plan::{line, quote};
 use super::program::Program;
 use super::project::{self, Project};
-use crate::doctor::paragraph;
+use litefs_base::paragraph;
 
 /// A command with one of these words runs a server for development.
 const OF_DEVELOPMENT: &str = "--debug --reload --watch dev develop nodemon runserver";

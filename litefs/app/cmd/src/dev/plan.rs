@@ -10,9 +10,9 @@ use super::program::{LITEFS, MIGRATED, Program, STARTED};
 use super::project::Project;
 use super::release::{Release, Start};
 use super::{Args, learned};
-use crate::doctor::paragraph;
 use crate::local_cluster::BACKUP_HINT;
 use litefs_base::DbName;
+use litefs_base::paragraph;
 use litefs_config::{self as config, ConfigError, Env, Overrides};
 
 /// One digit chooses a node.

@@ -92,9 +92,7 @@ impl Budget {
 
 /// Returns the resident memory of this process that no file backs (proc_pid_status(5)).
 fn anonymous_len() -> Option<u64> {
-    let text = std::fs::read_to_string("/proc/self/status").ok()?;
-    let (kib, _) = text.split_once("RssAnon:")?.1.split_once("kB")?;
-    Some(kib.trim().parse::<u64>().ok()? << 10)
+    Some(crate::status_field::<u64>("self", "RssAnon")? << 10)
 }
 
 /// Returns the memory of the machine, or less if a control group of this process has a limit.
