@@ -15,7 +15,6 @@ use litefs_files::{Agreement, Files, Settings};
 use litefs_rpc::cluster::Overview;
 use litefs_store::Store;
 use litefs_store::data_dir::DataDir;
-use litefs_stream::replicas::Replicas;
 
 /// How long a node that has caught up waits for the primary to begin the table of files.
 const BEGINNING: Duration = Duration::from_secs(3);
@@ -55,14 +54,9 @@ pub(crate) fn open(
 
 /// Returns the check that all members have a section. A member without it could become the primary,
 /// and keep new files to itself.
-pub(crate) fn agreement(election: Option<Arc<Election>>, replicas: Arc<Replicas>) -> Agreement {
+pub(crate) fn agreement(election: Option<Arc<Election>>) -> Agreement {
     let runtime = Handle::current();
     Box::new(move |section| {
-        if let Some(name) = replicas.one_without(|takes| takes.after) {
-            return Err(format!(
-                "{name} runs a version of litefs that does not know it: upgrade all nodes"
-            ));
-        }
         let Some(election) = election.clone() else {
             return Ok(());
         };
@@ -85,7 +79,7 @@ async fn ask_members(election: &Election, section: &str) -> Result<(), String> {
         match election.peers.overview(&member.url).await.map(files_of) {
             Ok(Some(theirs)) if theirs == section => Ok(()),
             Ok(Some(_)) => Err(format!("{name} has other patterns: give all nodes the same")),
-            Ok(None) => Err(format!("{name} lacks the section, or runs a version that does not know it: upgrade all nodes, and give them the section")),
+            Ok(None) => Err(format!("{name} lacks the section: give all nodes the section")),
             Err(_) => Err(format!("{name} does not say whether it has the section: start it, or remove it with `litefs cluster remove`")),
         }
     });

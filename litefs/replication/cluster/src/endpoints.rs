@@ -11,7 +11,6 @@ use litefs_consensus::{Cluster, Durability, View};
 use crate::election::{Arrival, Election, peer, peers_of};
 use crate::fence::{fence_here, write_reply};
 use crate::following::Follower;
-use crate::gating::confirmer::check_all_know_gated;
 use crate::handoff::Handoff;
 use crate::identity::{Identity, are_twins, check_is_no_copy};
 use crate::membership::bootstrap::{adopted, adopts_nothing, progress};
@@ -568,9 +567,6 @@ impl Endpoints {
         db: Option<String>,
         value: Option<Durability>,
     ) -> Result<Vec<String>, NodeError> {
-        if value == Some(Durability::Gated) {
-            check_all_know_gated(&self.election, &self.voters.replicas).await?;
-        }
         let set = litefs_consensus::Command::SetDurability {
             db: db.clone(),
             value,

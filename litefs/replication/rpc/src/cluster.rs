@@ -94,7 +94,7 @@ pub struct Overview {
     /// Whether the former member that the request names may join again without an operator.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub may_return: bool,
-    /// Whether its version knows `durability: gated`.
+    /// It is always true. A primary of 0.6.0 refuses `durability: gated` without it.
     #[serde(default)]
     pub knows_gated: bool,
     /// The durability that its litefs.yml asks for. Version 0.6.0 does not tell.

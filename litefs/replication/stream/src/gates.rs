@@ -9,30 +9,21 @@ use super::message::Hello;
 /// What one replica has been told, by stream id. `None` stands for a database that is not gated.
 #[derive(Debug)]
 pub(super) struct SentGates {
-    takes_gates: bool,
     /// The replica has gated databases, so it must also hear of those that are not.
     has_gated: bool,
     /// Has only the databases that the primary knows.
     sent: HashMap<u16, Option<Pos>>,
-    /// The id and the instance of the replica, if it knows offers.
-    pub(super) taker: Option<(u64, u64)>,
+    /// The id and the instance of the replica.
+    pub(super) taker: (u64, u64),
     offered: HashMap<u16, Pos>,
 }
-
-/// The replica's version knows no gates, and its programs would show commits that can be lost.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct TooOld;
 
 impl SentGates {
     pub(super) fn new(hello: &Hello) -> SentGates {
         SentGates {
-            takes_gates: hello.takes.gates,
             has_gated: hello.has_gated,
             sent: HashMap::new(),
-            taker: hello
-                .takes
-                .offered
-                .then_some((hello.node_id, hello.instance)),
+            taker: (hello.node_id, hello.instance),
             offered: HashMap::new(),
         }
     }
@@ -55,14 +46,11 @@ impl SentGates {
     }
 
     /// Returns whether the replica must be told this state, and takes it as told.
-    pub(super) fn is_due(&mut self, stream: u16, confirmed: Option<Pos>) -> Result<bool, TooOld> {
-        if confirmed.is_some() && !self.takes_gates {
-            return Err(TooOld);
-        }
-        Ok(match self.sent.insert(stream, confirmed) {
+    pub(super) fn is_due(&mut self, stream: u16, confirmed: Option<Pos>) -> bool {
+        match self.sent.insert(stream, confirmed) {
             Some(before) => before != confirmed,
             None => confirmed.is_some() || self.has_gated,
-        })
+        }
     }
 }
 
@@ -70,32 +58,22 @@ impl SentGates {
 mod tests {
     use super::*;
 
-    fn replica(takes_gates: bool, has_gated: bool) -> SentGates {
+    fn replica(has_gated: bool) -> SentGates {
         let sent = HashMap::new();
         SentGates {
-            takes_gates,
             has_gated,
             sent,
-            taker: None,
+            taker: (1, 1),
             offered: HashMap::new(),
         }
     }
 
     #[test]
     fn only_a_replica_with_gates_hears_that_a_database_has_none() {
-        assert_eq!(replica(true, false).is_due(1, None), Ok(false));
-        let mut gates = replica(true, true);
+        assert!(!replica(false).is_due(1, None));
+        let mut gates = replica(true);
         let states = [None, None, Some(Pos::ZERO), Some(Pos::ZERO), None];
-        let told = states.map(|state| gates.is_due(1, state).unwrap());
+        let told = states.map(|state| gates.is_due(1, state));
         assert_eq!(told, [true, false, true, false, true]);
-    }
-
-    #[test]
-    fn an_older_replica_gets_no_gated_database() {
-        assert_eq!(replica(false, false).is_due(1, None), Ok(false));
-        assert_eq!(
-            replica(false, false).is_due(1, Some(Pos::ZERO)),
-            Err(TooOld)
-        );
     }
 }

@@ -33,14 +33,9 @@ pub const MAX_CHECKSUMS: u32 = 1 << 26;
 /// Positions, filter entries: most per frame.
 pub const ENTRIES_PER_FRAME: usize = 512;
 
-const FLAG_TAKES_PERMISSIONS: u8 = 1;
-const FLAG_TAKES_PACKED: u8 = 2;
-const FLAG_TAKES_GATES: u8 = 4;
+/// Each [`Hello`] has these flags. A primary of 0.6.0 sends only the frames that they name.
+const FLAGS_OF_HELLO: u8 = 0xF7;
 const FLAG_HAS_GATED: u8 = 8;
-const FLAG_TAKES_ORIGINS: u8 = 16;
-const FLAG_TAKES_EPOCHS: u8 = 32;
-const FLAG_TAKES_AFTER: u8 = 64;
-const FLAG_TAKES_OFFERED: u8 = 128;
 
 /// A replica introduces itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -62,28 +57,6 @@ pub struct Hello {
     pub filter_count: u32,
     /// Whether it has a gated database. This is a flag of the frame.
     pub has_gated: bool,
-    /// The later messages that it knows.
-    pub takes: Takes,
-}
-
-/// Which of the messages a replica knows that came after the first version. Each is a flag of the
-/// [`Hello`] frame.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Takes {
-    /// [`Message::Permissions`].
-    pub permissions: bool,
-    /// Packed records and [`Message::PackedPages`].
-    pub packed: bool,
-    /// [`Message::Confirmed`].
-    pub gates: bool,
-    /// [`Message::Origin`].
-    pub origins: bool,
-    /// [`Message::Epochs`].
-    pub epochs: bool,
-    /// [`Message::After`].
-    pub after: bool,
-    /// [`Message::Offered`] and [`Message::Notice`].
-    pub offered: bool,
 }
 
 /// The primary accepts. The fields are declared in the order in which they are sent.
@@ -324,16 +297,7 @@ impl Message {
                 head.put_u8(VERSION);
                 head.extend_from_slice(&control.control_body());
                 let flags = match control {
-                    Message::Hello(h) => {
-                        (u8::from(h.takes.permissions) * FLAG_TAKES_PERMISSIONS)
-                            | (u8::from(h.takes.packed) * FLAG_TAKES_PACKED)
-                            | (u8::from(h.takes.gates) * FLAG_TAKES_GATES)
-                            | (u8::from(h.has_gated) * FLAG_HAS_GATED)
-                            | (u8::from(h.takes.origins) * FLAG_TAKES_ORIGINS)
-                            | (u8::from(h.takes.epochs) * FLAG_TAKES_EPOCHS)
-                            | (u8::from(h.takes.after) * FLAG_TAKES_AFTER)
-                            | (u8::from(h.takes.offered) * FLAG_TAKES_OFFERED)
-                    }
+                    Message::Hello(h) => FLAGS_OF_HELLO | (u8::from(h.has_gated) * FLAG_HAS_GATED),
                     _ => 0,
                 };
                 (flags, &no_body)
@@ -634,15 +598,6 @@ fn decode_hello(flags: u8, f: &mut Fields<'_>) -> Result<Hello, String> {
         position_count,
         filter_count,
         has_gated: flags & FLAG_HAS_GATED != 0,
-        takes: Takes {
-            permissions: flags & FLAG_TAKES_PERMISSIONS != 0,
-            packed: flags & FLAG_TAKES_PACKED != 0,
-            gates: flags & FLAG_TAKES_GATES != 0,
-            origins: flags & FLAG_TAKES_ORIGINS != 0,
-            epochs: flags & FLAG_TAKES_EPOCHS != 0,
-            after: flags & FLAG_TAKES_AFTER != 0,
-            offered: flags & FLAG_TAKES_OFFERED != 0,
-        },
     })
 }
 

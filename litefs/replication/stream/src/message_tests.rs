@@ -36,7 +36,6 @@ fn one_of_each() -> Vec<Message> {
             position_count: 1,
             filter_count: 2,
             has_gated: false,
-            takes: Takes::default(),
         }),
         Message::Positions(vec![(db("a/b.db"), pos(4, 1))]),
         Message::Filter(vec!["a/b.db".parse().unwrap(), "t?/**.db".parse().unwrap()]),

@@ -26,7 +26,7 @@ use super::conn::{Conn, write_all};
 use super::frame::{FrameReader, WireBuf};
 use super::lane::{After, Lane};
 use super::link::{ConnShared, Link};
-use super::message::{ENTRIES_PER_FRAME, Hello, Message, Takes, Welcome};
+use super::message::{ENTRIES_PER_FRAME, Hello, Message, Welcome};
 pub use super::receive_error::{DialError, ReceiveError};
 use super::{PrimaryInfo, Sink};
 use litefs_base::complaint::Complaint;
@@ -253,15 +253,6 @@ impl Receiver {
             epoch,
             position_count: count(positions.len()),
             filter_count: count(filter.patterns().len()),
-            takes: Takes {
-                permissions: true,
-                packed: true,
-                gates: true,
-                origins: true,
-                epochs: true,
-                after: true,
-                offered: true,
-            },
             has_gated: self.sink.has_gated(),
         });
         let mut wire = WireBuf::default();

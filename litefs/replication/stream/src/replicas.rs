@@ -77,7 +77,6 @@ struct Entry {
     instance: u64,
     connection: Option<CancellationToken>,
     is_asked_for_pages: bool,
-    takes: Option<crate::message::Takes>,
     session_no: u64,
     since: Instant,
     heard_at: Instant,
@@ -224,14 +223,6 @@ impl Replicas {
         connected.map(|(node_id, _)| *node_id).collect()
     }
 
-    /// Returns the name of a replica that follows now, and whose version lacks something.
-    #[must_use]
-    pub fn one_without(&self, knows: fn(crate::message::Takes) -> bool) -> Option<String> {
-        let entries = self.entries.lock();
-        let is_old = |e: &&Entry| e.connection.is_some() && !e.takes.is_none_or(knows);
-        Some(entries.values().find(is_old)?.hostname.clone())
-    }
-
     /// Returns how many replicas follow now.
     #[must_use]
     pub fn connected_count(&self) -> usize {
@@ -284,7 +275,6 @@ impl Replicas {
             instance,
             connection: Some(ended.clone()),
             is_asked_for_pages: false,
-            takes: None,
             session_no,
             since: now,
             heard_at: now,
@@ -354,10 +344,6 @@ impl Registration {
                 self.replicas.reverted.lock().insert(self.node_id);
             }
         });
-    }
-
-    pub(crate) fn takes(&self, takes: crate::message::Takes) {
-        self.with(|entry| entry.takes = Some(takes));
     }
 
     pub(crate) fn measured(&self, round_trip: Option<Duration>) {

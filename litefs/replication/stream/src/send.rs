@@ -242,7 +242,6 @@ impl Sender {
             )
             .map_err(|e| SendError::Refused(e.to_string()))?;
         registration.greeted(epoch, hello.instance, &positions);
-        registration.takes(hello.takes);
         Ok(Greeting {
             hello,
             epoch,

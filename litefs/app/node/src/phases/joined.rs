@@ -201,7 +201,7 @@ impl Joined {
         let (ports, role) = (&self.roles.ports, config.lease.role);
         if let Some(files) = &self.files {
             files.start(
-                crate::files::agreement(self.election(), self.replicas.clone()),
+                crate::files::agreement(self.election()),
                 crate::voter_rooms::survey(self.election()),
             )?;
         }

@@ -11,17 +11,14 @@ use std::time::{Duration, Instant};
 use futures_util::future::OptionFuture;
 use litefs_consensus::{Cluster, Durability, View};
 
-use crate::election::Election;
 use crate::ports::Ports;
 use crate::quorum::Quorum;
 use litefs_base::complaint::is_news;
 use litefs_base::{Changes, DbName, chain, parallel};
 use litefs_db::{CommitWait, Db, DbError, NodeContext};
 use litefs_protocol::epochs;
-use litefs_rpc::NodeError;
 use litefs_store::Store;
 use litefs_stream::parker::Parker;
-use litefs_stream::replicas::Replicas;
 
 /// When a database is tried again whose disk has failed, or whose gate is on its way off.
 const RETRY: Duration = Duration::from_millis(250);
@@ -189,40 +186,4 @@ impl Confirmer {
         }
         Ok(())
     }
-}
-
-/// Refuses `gated` unless every member and every replica knows it. An older node would show
-/// commits that are not confirmed.
-pub(crate) async fn check_all_know_gated(
-    election: &Election,
-    replicas: &Replicas,
-) -> Result<(), NodeError> {
-    let refuse = |what: String, remedy: &str| NodeError::Conflict {
-        what: format!("the durability stays as it is: {what}"),
-        remedy: remedy.to_owned(),
-    };
-    let is_old = |name: &str| {
-        let what = format!("{name} runs a version of litefs that does not know `gated`");
-        refuse(what, "upgrade all nodes first")
-    };
-    let view = election.view_with_addresses();
-    let others =
-        (view.voters.iter().chain(&view.learners)).filter(|(id, _)| **id != election.node_id());
-    let asked = others.map(|(_, member)| async move {
-        match election.peers.overview(&member.url).await {
-            Ok(overview) if overview.knows_gated => Ok(()),
-            Ok(_) => Err(is_old(&member.hostname)),
-            Err(error) => Err(refuse(
-                format!(
-                    "{} does not say whether it knows `gated` ({error:#})",
-                    member.hostname
-                ),
-                "start that node, or remove it with `litefs cluster remove`",
-            )),
-        }
-    });
-    futures_util::future::try_join_all(asked).await?;
-    replicas
-        .one_without(|takes| takes.gates)
-        .map_or(Ok(()), |name| Err(is_old(&name)))
 }

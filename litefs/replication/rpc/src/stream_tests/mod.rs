@@ -20,7 +20,7 @@ use self::fake::*;
 use crate::stream::{HttpDial, Streams};
 use litefs_ltx::{Pgno, Pos};
 use litefs_stream::frame::WireBuf;
-use litefs_stream::message::{Hello, Message, Takes, Welcome};
+use litefs_stream::message::{Hello, Message, Welcome};
 use litefs_stream::receive::{ReceiveConfig, ReceiveError, Receiver};
 use litefs_stream::replicas::Replicas;
 use litefs_stream::send::{SendConfig, Sender};
@@ -593,7 +593,6 @@ async fn a_replica_that_takes_no_bytes_is_left() {
         position_count: 0,
         filter_count: 0,
         has_gated: false,
-        takes: Takes::default(),
     });
     let mut wire = WireBuf::default();
     hello.encode(0, &mut wire);

@@ -66,14 +66,11 @@ pub(super) struct Writer {
     snapshots: HashMap<u16, Box<dyn SnapshotReader>>,
     names: Arc<Mutex<Vec<DbName>>>,
     packer: PagePacker,
-    /// `None` for a replica that does not know these frames.
-    permissions: Option<SentPermissions>,
-    takes_packed: bool,
-    takes_origins: bool,
-    /// The number of the last notice. `None` for a replica that does not know them.
-    notice_no: Option<u64>,
-    /// The streams whose epochs are not sent yet. `None` for a replica that does not know them.
-    owed_epochs: Option<HashSet<u16>>,
+    permissions: SentPermissions,
+    /// The number of the last notice.
+    notice_no: u64,
+    /// The streams whose epochs are not sent yet.
+    owed_epochs: HashSet<u16>,
     gates: SentGates,
     needs: ordering::SentNeeds,
     confirmations: Option<Changes>,
@@ -104,13 +101,11 @@ impl Writer {
         Ok(Writer {
             wire: WireBuf::default(),
             packer: PagePacker::default(),
-            permissions: hello.takes.permissions.then(SentPermissions::default),
-            takes_packed: hello.takes.packed,
-            takes_origins: hello.takes.origins,
-            notice_no: hello.takes.offered.then_some(0),
-            owed_epochs: hello.takes.epochs.then(HashSet::new),
+            permissions: SentPermissions::default(),
+            notice_no: 0,
+            owed_epochs: HashSet::new(),
             gates: SentGates::new(hello),
-            needs: ordering::SentNeeds::new(hello, &greeting.filter, &greeting.positions),
+            needs: ordering::SentNeeds::new(&greeting.filter, &greeting.positions),
             confirmations: sender.source.confirmations(),
             distance,
             snapshots: HashMap::new(),
@@ -233,12 +228,13 @@ impl Writer {
         // After the clock is read: a heartbeat vouches for that time.
         self.check_epoch()?;
         let confirmed = self.confirmations.as_mut().map(Changes::take);
-        self.send_confirmations(&confirmed.unwrap_or_default())?;
+        self.send_confirmations(&confirmed.unwrap_or_default());
         let now = Instant::now();
         if self.session.has_undecided() && self.acks.borrow_and_update().has_changed() {
             self.session.decide_soon(now);
         }
-        self.session.adapt(self.distance.slice_len(), self.packs());
+        self.session
+            .adapt(self.distance.slice_len(), self.distance.is_far());
         let turn = self.session.next_turn(now);
         let mut is_idle = turn.is_none();
         let mut found_nothing = false;
@@ -246,10 +242,10 @@ impl Writer {
             self.rounds.has_sent |= matches!(turn, NextTask::Send);
             found_nothing = self.run_turn(turn, now)?;
         }
-        if let Some((no, text)) = self.notice_no.and_then(|no| self.sender.source.notice(no)) {
+        if let Some((no, text)) = self.sender.source.notice(self.notice_no) {
             Message::Notice(text).encode(0, &mut self.wire);
             // The next round takes the changes that came before it, and then owes a mark.
-            (self.notice_no, self.rounds.owes_mark, is_idle) = (Some(no), true, false);
+            (self.notice_no, self.rounds.owes_mark, is_idle) = (no, true, false);
         }
         let bulk = self.encode_frames();
         let is_caught_up = is_idle && self.session.is_caught_up();
@@ -279,13 +275,9 @@ impl Writer {
     fn measure(&mut self) {
         self.distance.measure();
         self.registration.measured(self.distance.round_trip);
-        if self.packs() {
+        if self.distance.is_far() {
             self.sender.source.note_far_replica();
         }
-    }
-
-    fn packs(&self) -> bool {
-        self.takes_packed && self.distance.is_far()
     }
 
     fn take_inbox(&mut self) -> Result<(), FrameError> {
@@ -318,7 +310,7 @@ impl Writer {
                     self.session.changed(&db)?;
                 }
             }
-            Some(names) = confirming::next(&mut self.confirmations) => self.send_confirmations(&names)?,
+            Some(names) = confirming::next(&mut self.confirmations) => self.send_confirmations(&names),
             message = self.inbox.recv(), if hears_inbox => {
                 let Some((stream, message)) = message else {
                     return Ok(false);
@@ -401,10 +393,10 @@ impl Writer {
                     self.send_permissions(stream, &db, fetch);
                     if !matches!(fetch, Fetch::Unknown) {
                         self.send_owed_epochs(stream, &db);
-                        self.send_confirmed(stream, &db)?;
+                        self.send_confirmed(stream, &db);
                     }
                     if matches!(fetch, Fetch::Records(_)) {
-                        self.send_needed_files(stream)?;
+                        self.send_needed_files(stream);
                     }
                     self.pack(stream, &db, after, fetch)?;
                 }
@@ -427,7 +419,7 @@ impl Writer {
             NextTask::ReadPages { stream, max_bytes } => {
                 let read = self.read_pages(stream, max_bytes);
                 if let Ok(Some(end)) = read {
-                    self.send_needed_files(stream)?;
+                    self.send_needed_files(stream);
                     self.session.snapshot_finished(stream, end);
                 }
                 (stream, read.map(drop))
@@ -506,10 +498,8 @@ impl Writer {
     }
 
     fn send_permissions(&mut self, stream: u16, db: &DbName, fetch: &Fetch) {
-        let Some(sent) = &mut self.permissions else {
-            return;
-        };
-        for permissions in sent.due(stream, fetch, self.sender.source.permissions(db)) {
+        let present = self.sender.source.permissions(db);
+        for permissions in self.permissions.due(stream, fetch, present) {
             self.encode_frames(); // `Open` comes first
             let message = Message::Permissions {
                 sender_epoch: self.epoch,

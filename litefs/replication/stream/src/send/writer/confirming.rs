@@ -1,7 +1,6 @@
 //! Tells a replica which databases are gated, and what is confirmed or offered.
 
 use super::Writer;
-use crate::send::SendError;
 use litefs_base::{Changes, DbName};
 
 /// Waits for the databases that have news. Returns `None` if the source has no gates.
@@ -10,21 +9,20 @@ pub(super) async fn next(confirmations: &mut Option<Changes>) -> Option<Vec<DbNa
 }
 
 impl Writer {
-    pub(super) fn send_confirmations(&mut self, names: &[DbName]) -> Result<(), SendError> {
+    pub(super) fn send_confirmations(&mut self, names: &[DbName]) {
         for db in names {
             if let Some(stream) = self
                 .session
                 .stream_of(db)
                 .filter(|it| self.gates.knows(*it))
             {
-                self.send_confirmed(stream, db)?;
+                self.send_confirmed(stream, db);
             }
         }
-        Ok(())
     }
 
     /// Sends the state of a database's gate, if the replica does not know it.
-    pub(super) fn send_confirmed(&mut self, stream: u16, db: &DbName) -> Result<(), SendError> {
+    pub(super) fn send_confirmed(&mut self, stream: u16, db: &DbName) {
         let source = &self.sender.source;
         let confirmed = source.confirmed(db, self.epoch);
         // The end of a gate releases the responses that wait on the replica too.
@@ -34,23 +32,16 @@ impl Writer {
         {
             self.session.confirmed(stream, Some(last));
         }
-        let is_due = self.gates.is_due(stream, confirmed).map_err(|_| {
-            SendError::Closed(format!(
-                "the durability of {db} is gated, which the replica's version of litefs does not \
-                 know: upgrade the replica"
-            ))
-        })?;
-        if is_due {
+        if self.gates.is_due(stream, confirmed) {
             self.session.confirmed(stream, confirmed);
         }
         // A near voter would save less time than the frame costs.
         if self.distance.is_far()
-            && let Some((voter, confirmed)) = self.gates.taker.zip(confirmed)
-            && let Some(offer) = source.offered(db, self.epoch, voter)
+            && let Some(confirmed) = confirmed
+            && let Some(offer) = source.offered(db, self.epoch, self.gates.taker)
             && self.gates.is_offer_due(stream, offer, confirmed)
         {
             self.session.offered(stream, offer);
         }
-        Ok(())
     }
 }

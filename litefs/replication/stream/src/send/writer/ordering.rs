@@ -6,26 +6,22 @@ use litefs_ltx::{Pos, Txid};
 
 use super::Writer;
 use crate::FilesNeeded;
-use crate::message::Hello;
-use crate::send::SendError;
 use litefs_base::{DatabaseFilter, DbName};
 
 /// What one replica has been told about the database of files.
 #[derive(Debug)]
 pub(super) struct SentNeeds {
     follows_files: bool,
-    takes_after: bool,
     /// Where the replica had that database when it connected.
     began_at: Txid,
     sent: HashMap<u16, Pos>,
 }
 
 impl SentNeeds {
-    pub(super) fn new(hello: &Hello, filter: &DatabaseFilter, had: &[(DbName, Pos)]) -> SentNeeds {
+    pub(super) fn new(filter: &DatabaseFilter, had: &[(DbName, Pos)]) -> SentNeeds {
         let files = had.iter().find(|(db, _)| db.is_files());
         SentNeeds {
             follows_files: filter.matches(&DbName::files()),
-            takes_after: hello.takes.after,
             began_at: files.map_or(Txid::ZERO, |(_, pos)| pos.txid),
             sent: HashMap::new(),
         }
@@ -46,24 +42,16 @@ impl SentNeeds {
 
 impl Writer {
     /// Call it after records or pages were read, and before they are sent.
-    pub(super) fn send_needed_files(&mut self, stream: u16) -> Result<(), SendError> {
+    pub(super) fn send_needed_files(&mut self, stream: u16) {
         let needed = (self.needs.follows_files).then(|| self.sender.source.files_needed());
         let Some(needed) = needed.flatten() else {
-            return Ok(());
+            return;
         };
-        if !self.needs.takes_after {
-            return Err(SendError::Closed(
-                "the cluster replicates files, which the replica's version of litefs does not \
-                 know: upgrade the replica"
-                    .to_owned(),
-            ));
-        }
         if self.session.name(stream).is_some_and(|db| !db.is_files())
             && let Some(files) = self.needs.due(stream, needed)
         {
             self.session.after(stream, files);
         }
-        Ok(())
     }
 }
 
@@ -82,7 +70,6 @@ mod tests {
     fn rows_wait_for_names_and_not_for_the_pieces_of_an_unfinished_file() {
         let mut needs = SentNeeds {
             follows_files: true,
-            takes_after: true,
             began_at: Txid(5),
             sent: HashMap::new(),
         };
