@@ -427,7 +427,7 @@ impl Cluster {
     ) -> Result<Reply, Refusal> {
         let inner = &self.inner;
         self.check(&request).await?;
-        inner.noticed.note_caller(&request, || self.view());
+        inner.noticed.note_caller(request.from);
         let stopped = |error: &dyn fmt::Display| Refusal::Stopped {
             node_id: inner.node_id,
             why: error.to_string(),
@@ -435,7 +435,7 @@ impl Cluster {
         let asked = request.asked_ms.map(Duration::from_millis);
         let granted = match &request.rpc {
             Rpc::Append(AppendEntriesRequest { vote, .. }) | Rpc::Snapshot { vote, .. } => {
-                self.hear(vote, &request, heartbeat).await?
+                self.hear(vote, &request, heartbeat).await
             }
             _ => None,
         };
@@ -495,22 +495,18 @@ impl Cluster {
         leader: &Vote,
         request: &wire::Request,
         heartbeat: Option<Arc<Heartbeat>>,
-    ) -> Result<Option<Duration>, Refusal> {
-        let (inner, node_id) = (&self.inner, self.inner.node_id);
+    ) -> Option<Duration> {
+        let inner = &self.inner;
         let mut order = inner.promise.order.lock().await;
         if leader.leader_id.term < inner.metrics.borrow_watched().current_term {
-            return Ok(None);
+            return None;
         }
         let asked = Duration::from_millis(request.asked_ms.unwrap_or(request.lease_ms));
         let granted = inner.promise.make(leader, asked, request.place);
         // The request of a newer leader may still be on its way to Raft.
         let to = (leader.leader_id.term, leader.leader_id.voted_for);
         *order = heartbeat.filter(|_| inner.promise.latest().to == Some(to));
-        // A leader of release 0d54981 counts on its whole lease, whatever the response says.
-        match request.asked_ms.is_none() && granted < asked {
-            true => Err(Refusal::Busy { node_id }),
-            false => Ok(Some(granted)),
-        }
+        Some(granted)
     }
 
     /// Passes entries of a leader on to Raft.

@@ -192,7 +192,7 @@ impl Distances {
         trips.get(view.voters.len() / 2).copied()
     }
 
-    /// Returns the lease that voters of release 0d54981 grant, if they have the same setting.
+    /// Returns the lease of the settings, or else the default one.
     pub(crate) fn configured(&self) -> Duration {
         self.ttl.unwrap_or(DEFAULT_LEASE)
     }
@@ -351,7 +351,7 @@ impl Cluster {
                 TypeConfig::sleep_until(made.until + made.timing.promise).await;
             }
             // A candidate sends its request for a vote and its fence at the same time. Two probes
-            // keep a connection for each. An older node refuses them, which serves as well.
+            // keep a connection for each.
             let second = peer.exchange(Rpc::Probe, PROBE_INTERVAL);
             let (is_connected, _) = tokio::join!(biased; self.ask_for_round_trips(id), second);
             match (

@@ -10,7 +10,6 @@ use crate::cluster::Cluster;
 use crate::member::NodeId;
 use crate::raft::{RaftInstant, TypeConfig};
 use crate::view::View;
-use crate::wire::{Request, Rpc};
 
 /// Observations that no decision of Raft's rests on. All are leaf locks.
 #[derive(Debug, Default)]
@@ -25,13 +24,8 @@ pub struct Noticed {
 
 impl Noticed {
     /// Notes that the sender of a request has reached this node.
-    pub(crate) fn note_caller(&self, request: &Request, view: impl FnOnce() -> View) {
-        // Voters of release 0d54981 send no probes, so their leader counts for them all.
-        if request.asked_ms.is_none() && matches!(request.rpc, Rpc::Append(_)) {
-            let voters = view().voters;
-            self.callers.lock().extend(voters.keys());
-        }
-        self.callers.lock().insert(request.from);
+    pub(crate) fn note_caller(&self, from: NodeId) {
+        self.callers.lock().insert(from);
     }
 
     /// Says whether a majority has reached this node at its address since its start. A voter counts

@@ -36,7 +36,7 @@ pub(crate) struct Request {
     /// The lease that the sender counts on if the response names none; milliseconds.
     #[serde(default)]
     pub(crate) lease_ms: u64,
-    /// The lease that the sender asks for; milliseconds. Release 0d54981 neither asks nor grants.
+    /// The lease that the sender asks for; milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) asked_ms: Option<u64>,
     /// How many voters campaign before the receiver once the sender is gone.
@@ -200,16 +200,6 @@ pub(crate) enum Refusal {
     WrongNode { ours: NodeId, theirs: NodeId },
     #[error("node {node_id} has just started and must wait until its earlier promises expire")]
     Bound { node_id: NodeId },
-    /// Only release 0d54981 and earlier ones refuse for this.
-    #[error(
-        "node {node_id} promises its vote for {promise_ms} ms, too short for a lease of {lease_ms} ms: set the same lease.ttl on \
-         all nodes; to raise it, on one node after the other"
-    )]
-    LeaseTooLong {
-        node_id: NodeId,
-        promise_ms: u64,
-        lease_ms: u64,
-    },
     #[error("node {node_id} has no log, so it does not vote")]
     NoLog { node_id: NodeId },
     #[error(
@@ -233,7 +223,6 @@ impl Refusal {
             Refusal::Version { .. }
                 | Refusal::WrongCluster { .. }
                 | Refusal::WrongNode { .. }
-                | Refusal::LeaseTooLong { .. }
                 | Refusal::LostLog { .. }
         )
     }

@@ -48,8 +48,8 @@ pub struct Newcomer {
     /// Whether it may be elected, and so may begin a cluster.
     pub is_candidate: bool,
     pub databases: u64,
-    /// Its accepted epoch, and the sum of its TXIDs. Nothing if its version does not tell.
-    pub progress: Option<(u64, u64)>,
+    /// Its accepted epoch, and the sum of its TXIDs.
+    pub progress: (u64, u64),
     /// Whether its data directory names a cluster. Such a node joins no cluster of another name.
     pub has_cluster_id: bool,
     /// Its databases from LiteFS 0.5, until it has met a primary.
@@ -119,12 +119,11 @@ pub fn beginner(me: &str, all: &BTreeMap<String, Newcomer>) -> Beginner {
     }
     // All nodes must rank alike, and older versions do not look at the cluster id.
     let are_current = all.values().all(|node| node.names.is_some());
-    let all_tell_progress = all.values().all(|node| node.progress.is_some());
     let first = candidates().max_by_key(|(id, node)| {
         // `databases` drops when a removed one expires, which `adopted` still lists.
         let count = node.databases.max(node.adopted.len() as u64);
         // Nodes that have lost Raft's files begin again with the newest databases.
-        let progress = (node.progress).filter(|(epoch, _)| all_tell_progress && *epoch > 0);
+        let progress = Some(node.progress).filter(|(epoch, _)| *epoch > 0);
         let is_newest = node.behind(all).is_none();
         let data = (node.has_moved_on(), is_newest, progress, count);
         (
@@ -168,7 +167,7 @@ mod tests {
         Newcomer {
             is_candidate: true,
             databases: 0,
-            progress: None,
+            progress: (0, 0),
             has_cluster_id: false,
             adopted: BTreeMap::new(),
             names: Some(names.iter().map(ToString::to_string).collect()),

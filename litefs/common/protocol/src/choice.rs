@@ -44,8 +44,6 @@ pub struct DbReport {
     pub unaccepted_after: Option<Txid>,
     /// Whether responses wait for its last transaction. Only the winner's own report has it.
     pub is_awaited: bool,
-    /// When its last transaction was committed. Only a winner of release 0.3 reads it.
-    pub committed_ms: Option<i64>,
 }
 
 impl DbReport {
@@ -57,7 +55,6 @@ impl DbReport {
             disowned_after: None,
             unaccepted_after: None,
             is_awaited: false,
-            committed_ms: None,
         }
     }
 

@@ -9,7 +9,6 @@ use litefs_consensus::NodeId;
 use crate::ports::Ports;
 use crate::role::Roles;
 use litefs_base::DbName;
-use litefs_db::range::Origin;
 use litefs_protocol::choice::{DbReport, Report};
 use litefs_protocol::fence::Step;
 use litefs_protocol::role::{Action, Event};
@@ -80,7 +79,6 @@ fn report_of(ports: &Ports) -> Report {
             disowned_after: db.history().disowned_after(pos.txid),
             unaccepted_after: db.history().later_after(accepted, pos.txid),
             is_awaited: db.gate().is_ahead(),
-            committed_ms: Origin::in_log(db.log(), pos).map(|it| it.timestamp_ms),
         };
         (standing.pos.txid.0 > 0).then(|| (db.name().clone(), standing))
     });
@@ -136,7 +134,6 @@ pub(crate) fn write_reply(report: &Report) -> FenceReply {
                 made_in: standing.made_in,
                 disowned_after: standing.disowned_after.map(|txid| txid.0),
                 unaccepted_after: standing.unaccepted_after.map(|txid| txid.0),
-                committed_ms: standing.committed_ms,
             })
             .collect(),
         is_damaged: report.is_damaged,

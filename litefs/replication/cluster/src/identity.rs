@@ -50,13 +50,12 @@ pub struct Identity {
 
 /// Returns whether two answers are from two processes with one id.
 pub(super) fn are_twins(one: &Overview, other: &Overview) -> bool {
-    let instance = |node: &Overview| node.process.as_ref().map(|p| p.instance.clone());
     one.node.id == other.node.id
-        && (instance(one) != instance(other) || one.node.url != other.node.url)
+        && (one.process.instance != other.process.instance || one.node.url != other.node.url)
 }
 
 fn is_settled(node: &Overview) -> bool {
-    node.process.as_ref().is_none_or(|p| p.is_settled)
+    node.process.is_settled
 }
 
 fn best_of(nodes: &[Overview]) -> Heard {
@@ -94,9 +93,8 @@ impl Identity {
 
     /// Returns whether an answer is from another process with this node's id.
     pub(super) fn is_twin(&self, node: &Overview) -> bool {
-        let is_this = |process: &Process| process.instance == show_id(self.instance);
         node.node.id == show_id(self.election.node_id())
-            && !node.process.as_ref().is_some_and(is_this)
+            && node.process.instance != show_id(self.instance)
     }
 
     /// Stops this node if its original answers at an address (INV-COPY-2).

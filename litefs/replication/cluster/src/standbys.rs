@@ -15,7 +15,7 @@ use litefs_stream::receive::{Dial, DialError, Dialing};
 
 /// How often the list of voters is read, and a voter is tried that cannot be reached.
 const RETRY: Duration = Duration::from_secs(1);
-/// How soon a voter is tried again that refused. It may be of an older release.
+/// How soon a voter is tried again that refused.
 const RETRY_REFUSED: Duration = Duration::from_secs(10);
 
 /// Asks the task that keeps a connection to give it up.

@@ -385,7 +385,7 @@ impl Winner {
         }
     }
 
-    /// Tells all members that writes are open. Those of release 0d54981 connect only then.
+    /// Tells all members that writes are open. Learners hear of a new primary this way.
     fn announce(&self, epoch: u64, view: &View) {
         let request = self.election.request(epoch);
         let all = view.voters.iter().chain(&view.learners);

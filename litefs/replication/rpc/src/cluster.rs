@@ -82,12 +82,10 @@ pub struct Overview {
     /// Whether `litefs adopt --nothing` has run on it. Only a node that is no member tells.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub adopts_nothing: bool,
-    /// The sum of the TXIDs of its databases. Release 0d54981 does not tell.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub txid_sum: Option<u64>,
-    /// Its process. Release 0d54981 does not tell.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub process: Option<Process>,
+    /// The sum of the TXIDs of its databases.
+    pub txid_sum: u64,
+    /// Its process.
+    pub process: Process,
     /// The ids of the nodes that have followed this node, and have lately asked it to join.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub newcomers: Vec<String>,
@@ -128,10 +126,9 @@ impl Overview {
     /// Returns whether the node would keep the primary's role, and could be followed.
     #[must_use]
     pub fn is_willing(&self) -> bool {
-        let is_leaving = self.process.as_ref().is_some_and(|it| it.is_leaving);
         self.candidate
             && !self.is_draining
-            && !is_leaving
+            && !self.process.is_leaving
             && !self.lacks_files
             && !self.is_unreached
     }
@@ -139,14 +136,13 @@ impl Overview {
     /// Returns the newest epoch that the node knows of, by Raft or by its databases.
     #[must_use]
     pub fn newest_epoch(&self) -> u64 {
-        let seen = self.process.as_ref().map(|process| process.seen_epoch);
-        self.epoch.max(seen.unwrap_or(self.accepted_epoch))
+        self.epoch.max(self.process.seen_epoch)
     }
 
     /// Returns how far its databases have come. Higher is newer.
     #[must_use]
-    pub fn progress(&self) -> Option<(u64, u64)> {
-        Some((self.accepted_epoch, self.txid_sum?))
+    pub fn progress(&self) -> (u64, u64) {
+        (self.accepted_epoch, self.txid_sum)
     }
 }
 
@@ -233,9 +229,6 @@ pub struct FencedDb {
     /// The transactions after this TXID are of an epoch that the node has not accepted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unaccepted_after: Option<u64>,
-    /// When that transaction was committed, if the node knows.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub committed_ms: Option<i64>,
 }
 
 /// Body of `POST /v1/cluster/join`.

@@ -173,7 +173,7 @@ impl Heartbeats {
         match self.dial.upgrade(&url, PATH, PROTOCOL).await {
             Ok(conn) => self.keep(&url, Frames::new(tokio::io::join(conn.read, conn.write))),
             Err(error @ DialError::Refused { .. }) => {
-                // Release 0ef0da9 does not know the route, so this is no warning.
+                // Heartbeats still arrive, so this is no warning.
                 if is_news("heartbeats", &error.to_string()) {
                     tracing::info!(%error, "heartbeats go as HTTP requests, which take more traffic");
                 }

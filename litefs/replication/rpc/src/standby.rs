@@ -96,7 +96,7 @@ impl Standby {
     /// Connects to the voter at `url`.
     ///
     /// # Errors
-    /// It cannot be reached, or refuses. Release 0d54981 does not know the route.
+    /// It cannot be reached, or refuses.
     pub async fn open(dial: &HttpDial, url: &str) -> Result<Standby, DialError> {
         dial.upgrade(url, "/v1/cluster/standby", PROTOCOL)
             .await

@@ -638,7 +638,7 @@ impl Cluster {
         self.wait_for(&what, FORMING, |cluster| {
             let views: Option<Vec<Overview>> = cluster.nodes.iter().map(Node::overview).collect();
             let (views, count) = (views.unwrap_or_default(), cluster.plan.candidate_count);
-            let is_ready = |view: &Overview| view.process.as_ref().is_some_and(|p| p.is_ready);
+            let is_ready = |view: &Overview| view.process.is_ready;
             let leads_all = |view: &Overview| {
                 view.is_primary
                     && !view.is_changing

@@ -146,10 +146,6 @@ impl Handoff {
 
 /// Has the primary review its members, and waits for the outcome.
 pub(crate) async fn ask_to_be_dropped(election: &Election, url: &str) -> anyhow::Result<()> {
-    // A primary of release 0d54981 drops no member.
-    if election.peers.overview(url).await?.process.is_none() {
-        return Ok(());
-    }
     let request = election.request(election.cluster.view().epoch);
     election.peers.leave(url, &request).await
 }

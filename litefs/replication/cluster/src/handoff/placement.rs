@@ -192,9 +192,8 @@ fn better_voter(handoff: &Handoff, others: impl Iterator<Item = NodeId>) -> Opti
 fn suits(handoff: &Handoff, to: Move, overview: &Overview) -> bool {
     // After a deploy that has not ended, the node at home may have old code, or another home.
     let ours = &handoff.voters.identity.deployment;
-    let theirs = overview.process.as_ref().map(|process| &process.deployment);
-    let is_alike =
-        theirs.is_some_and(|theirs| theirs.release == ours.release && theirs.home == ours.home);
+    let theirs = &overview.process.deployment;
+    let is_alike = theirs.release == ours.release && theirs.home == ours.home;
     handoff.ports.admission().rank(overview.fitness) >= handoff.ports.candidacy().fitness
         && (is_alike || !matches!(to, Move::Home(_)))
 }

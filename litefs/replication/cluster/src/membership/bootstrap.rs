@@ -53,7 +53,7 @@ impl Members {
         let me = show_id(self.election.node_id());
         let own = Newcomer {
             is_candidate: election.is_candidate(),
-            progress: Some(progress(&self.ports)),
+            progress: progress(&self.ports),
             databases: self.ports.positions().len() as u64,
             has_cluster_id: self.ports.cluster_id().is_some(),
             adopted: by_name(&adopted(&self.ports)),

@@ -387,9 +387,7 @@ impl Members {
             election.note_seated();
         }
         let remembered = self.remember_voters(own_word).await;
-        // A primary of release 0d54981 gives a learner its vote only if it keeps asking.
-        let has_place =
-            listed == Some(&me) && (own_word.process.is_some() || own_word.voters.contains(&me));
+        let has_place = listed == Some(&me);
         match election.wants_vote() {
             false if listed.is_some() => self.resign(own_word).await?,
             true if !has_place && !election.is_leaving() => {

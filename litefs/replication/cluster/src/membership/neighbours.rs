@@ -15,7 +15,7 @@ use crate::dns::Resolver;
 use crate::identity::{Identity, invite, invite_if_moved};
 use crate::voters::Voters;
 use litefs_config::NodeUrl;
-use litefs_rpc::cluster::{Overview, parse_id, two_clusters};
+use litefs_rpc::cluster::{Overview, two_clusters};
 
 /// The seconds between two looks, unless nodes are starting or a member is absent.
 const SELDOM: u32 = 15;
@@ -61,10 +61,7 @@ pub(crate) async fn run(identity: Arc<Identity>, voters: Arc<Voters>, peers: Vec
                 continue; // the address of a former member has gone to another machine
             }
             let is_empty = node.cluster_id.is_none() && node.database_count == 0;
-            // Release 0d54981 takes the loss of its vote for a removal.
-            let is_old = node.process.is_none()
-                && parse_id(&node.node.id).is_ok_and(|id| view.state.may_return(id));
-            if is_empty && absent.iter().chain(&departed).any(is_like) || is_old {
+            if is_empty && absent.iter().chain(&departed).any(is_like) {
                 invite(election, url).await;
             }
             invite_if_moved(election, &node).await;

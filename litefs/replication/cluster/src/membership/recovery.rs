@@ -39,8 +39,7 @@ pub(crate) async fn recover(
         let answers = survivors.contains_key(&parse_id(id)?);
         anyhow::ensure!(answers, "node {id} does not answer {hostname}");
     }
-    let log_end = |node: &Overview| node.process.as_ref().and_then(|p| p.log_end);
-    let rank = |node: &&Overview| (log_end(node), node.candidate, node.progress());
+    let rank = |node: &&Overview| (node.process.log_end, node.candidate, node.progress());
     let first = survivors.values().max_by_key(rank).context("no survivor")?;
     if rank(&first) > rank(&&survivors[&election.node_id()]) {
         return Ok(Some(first.node.url.clone()));
@@ -115,10 +114,8 @@ async fn find_survivors(
     for node in found {
         let name = &node.node.hostname;
         anyhow::ensure!(!node.is_primary, "the cluster has a primary, {name}");
-        let process = node.process.as_ref();
-        let process = process.with_context(|| format!("{name} is too old: upgrade it first"))?;
         anyhow::ensure!(
-            process.is_settled,
+            node.process.is_settled,
             "{name} has another address than before, and waits: see its log"
         );
         survivors.insert(parse_id(&node.node.id)?, node);

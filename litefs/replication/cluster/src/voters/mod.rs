@@ -308,10 +308,7 @@ impl Voters {
     }
 
     fn has_caught_up(&self, node: &Overview) -> bool {
-        let epoch = self.node.epoch();
-        // Release 0d54981 does not tell of its process.
-        let is_ready = node.process.as_ref().is_none_or(|process| process.is_ready);
-        node.is_witness || node.accepted_epoch == epoch && is_ready
+        node.is_witness || node.accepted_epoch == self.node.epoch() && node.process.is_ready
     }
 
     fn note_reverted(&self, review: &mut Review, view: &View) {
@@ -352,7 +349,7 @@ impl Voters {
         let node = |(&id, member): (&NodeId, &Member)| {
             let answer = answers.get(&id);
             let overview = answer.and_then(Option::as_ref);
-            let process = overview.and_then(|overview| overview.process.as_ref());
+            let process = overview.map(|overview| &overview.process);
             if overview.is_some_and(|overview| self.has_caught_up(overview)) {
                 review.reverted.remove(&id);
             }
