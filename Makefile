@@ -82,7 +82,7 @@ smoke: setup $(NEXTEST)
 	@[ $$(id -u) = 0 ] && [ -e /dev/fuse ] || { echo "make smoke mounts, which needs root and /dev/fuse"; exit 1; }
 	@LITEFS_TEST_MUST_MOUNT=1 $(TEST_IT) --profile smoke
 
-test-rest nightly: PACKAGES += valgrind
+test-rest nightly: PACKAGES += valgrind jq
 test-rest nightly: setup
 	@$(MAKE) -s -j4 tools $(NEXTEST) $(LINTERS) $(WEB_LINTERS) $(PLAYWRIGHT) $(STORES) sqlite-release sqlite-source
 	@$(TEST) $(if $(filter nightly,$@),--nightly,--rest)

@@ -91,6 +91,12 @@ def files(run: Run) -> None:
 
 
 @part
+def released(run: Run) -> None:
+    """The data directories and backups of each release open whole."""
+    run.script("scripts/check-released-data", LITEFS)
+
+
+@part
 def dashboard(run: Run) -> None:
     """The dashboard in Chromium."""
     run.script(BROWSER_PYTHON, "scripts/check-dashboard", LITEFS)
