@@ -47,7 +47,6 @@ OLD_CYCLES = {
     Path("consensus/src"): {"storage"},
     Path("fuse/src"): {"cache", "mirror"},
     Path("jepsen/src"): {"checker", "cluster", "http", "nemesis", "workload"},
-    PROXY: {"handle"},
 }
 # The name of a type, with its crate, and the most fields and `impl` blocks that it may have.
 CENTRAL = {
@@ -68,7 +67,6 @@ MANY_METHODS = {
     (Path("consensus/src"), "Cluster"): 88,
     (Path("litefs/storage/files/src"), "Files"): 87,
     (Path("fuse/src"), "Shared"): 78,
-    (PROXY, "Proxy"): 67,
     (Path("litefs/formats/txlog/src"), "Log"): 65,
     (Path("litefs/storage/mount/src"), "LiteVolume"): 64,
 }

@@ -177,6 +177,17 @@ pub(super) fn body_lost() -> Answer {
     )
 }
 
+/// This node's program does not listen, and nothing of the request was done.
+pub(super) fn no_program(target: &str, why: &str) -> Answer {
+    say(
+        StatusCode::BAD_GATEWAY,
+        &format!(
+            "the program at {target} cannot be reached ({why}); nothing of this request was done"
+        ),
+        "check that it runs, and listens at proxy.target",
+    )
+}
+
 /// Nobody knows whether the request was done.
 pub(super) fn outcome_unknown(whom: &str, why: &str) -> Answer {
     say(

@@ -50,7 +50,8 @@ pub(super) enum Detour {
     Primary,
     /// The request is a read that may write. The response names the version of the table of pages.
     Unproven,
-    /// The same between this release and 0.4.0. The response says whether anything was committed.
+    /// The same from a node of 0.6.0 that has not heard of that table yet. The response says
+    /// whether anything was committed.
     Write,
     /// The request's session lives on that node, which need not be the primary.
     Home,

@@ -1,18 +1,16 @@
 //! Sends a request to another node because this node's program is the wrong one to answer it.
 //!
-//! `routing` decides, and this module acts. A detour waits for no program, and only a page that
-//! seems to write waits for an election.
+//! `routing` and `steps` decide, and this module acts. A detour waits for no program.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use hyper::{HeaderMap, Method, StatusCode};
 
-use super::{Proxy, RETRY, TAKEOVER};
-use crate::answer::{Answer, body_lost};
-use crate::headers::{COMMITTED, PAGES};
+use super::{Proxy, TAKEOVER};
+use crate::answer::Answer;
+use crate::headers::PAGES;
 use crate::inbound::{Detour, Inbound};
-use crate::learning::{Outcome, outcome_of};
-use crate::port::{NodePorts, Primary, Service};
+use crate::port::{NodePorts, Primary};
 use crate::routing::{self, Class, Why};
 use crate::sessions;
 use litefs_config::Redirect;
@@ -20,7 +18,7 @@ use litefs_config::Redirect;
 pub(super) const NO_PROGRAM: &str = "its program does not listen";
 
 /// The time without a primary counts as lag. So only a handoff is waited for.
-fn has_recent_primary(node: &NodePorts) -> bool {
+pub(super) fn has_recent_primary(node: &NodePorts) -> bool {
     (node.health.lag_ms()).is_some_and(|ms| Duration::from_millis(ms.unsigned_abs()) < TAKEOVER)
 }
 
@@ -53,84 +51,16 @@ impl Proxy {
             && self.node.cluster.leased_epoch().is_none()
     }
 
-    /// Has the right program answer a read that is not local. Returns nothing if this replica's
-    /// program has to do that.
-    pub(super) async fn first_answer(&self, inbound: &mut Inbound) -> Option<Answer> {
-        let why = inbound.routed.why;
-        let home = inbound
-            .options
-            .session
-            .home
-            .filter(|id| why == Why::Home && *id != self.me.id);
-        if let Some(url) = home.and_then(|id| self.node.cluster.url_of(id))
-            && let Ok(answer) = self.to_node(inbound, &url, Some(Detour::Home)).await
-        {
-            return Some(answer);
-        }
-        inbound.set_may_write(true);
-        // A handoff may first wait that long for a running request.
-        let deadline = inbound.started + 2 * TAKEOVER;
-        while inbound.body.is_whole() {
-            let changed = self.node.cluster.primary_changed();
-            let is_recent = inbound.may_write() && has_recent_primary(&self.node);
-            let answer = match self.node.cluster.primary() {
-                Primary::Here => self.answer_as_primary(inbound, deadline).await,
-                Primary::Unknown => None,
-                Primary::At(_) if self.confirm.is_primary_silent() && !is_recent => None,
-                Primary::At(_) if self.config.redirect == Redirect::FlyReplay => self.replay(),
-                Primary::At(url) => match self.try_on_primary(inbound, &url).await {
-                    Err(why) if why == NO_PROGRAM => break,
-                    answer => answer.ok(),
-                },
-            };
-            if answer.is_some() {
-                return answer;
-            }
-            let is_over = match self.node.health.service() {
-                Service::All => !is_recent || Instant::now() >= deadline,
-                // A short migration is waited for. In a long one, reads go on here.
-                Service::Reads if !inbound.routed.is_writer => {
-                    self.node.health.deploy_age() >= TAKEOVER
-                }
-                _ => return Some(self.answer_from_current(inbound).await),
-            };
-            // Without a primary its write would fail here, and its handler may hide that.
-            if is_over && why == Why::Unproven && inbound.routed.is_writer {
-                return Some(self.forward(inbound).await);
-            }
-            if is_over {
-                break;
-            }
-            let _ = tokio::time::timeout(RETRY, changed).await;
-        }
-        inbound.kept.databases = None;
-        inbound.set_may_write(false);
-        inbound.routed.why = Why::NoPrimary;
-        (!inbound.body.is_whole()).then(body_lost)
-    }
-
-    /// Sends a read that may write to the primary. If that has no table of pages, this node learns.
+    /// Sends a read that may write to the primary, whose response names its table of pages.
     pub(super) async fn try_on_primary(
         &self,
         inbound: &mut Inbound,
         url: &str,
     ) -> Result<Answer, String> {
-        let detour = match self.classifier.has_learning_primary() {
-            true => Detour::Unproven,
-            false => Detour::Write,
-        };
-        let mut answer = self.to_node(inbound, url, Some(detour)).await?;
-        let has_committed = answer.headers_mut().remove(COMMITTED).is_some();
+        let mut answer = self.to_node(inbound, url, Some(Detour::Unproven)).await?;
         if let Some(version) = answer.headers_mut().remove(PAGES) {
-            (self.classifier).note_version(version.to_str().ok().and_then(|it| it.parse().ok()));
-        }
-        let is_bound = self.begins_session(inbound, answer.headers());
-        if let (Detour::Write, Some(shapes)) = (detour, &inbound.routed.shapes) {
-            match outcome_of(answer.status(), is_bound) {
-                Some(_) if has_committed => self.classifier.note_run(shapes, Outcome::Unclear),
-                Some(outcome) => self.classifier.note_run(shapes, outcome),
-                None => {}
-            }
+            let version = version.to_str().ok().and_then(|text| text.parse().ok());
+            self.classifier.note_version(version);
         }
         Ok(answer)
     }

@@ -9,7 +9,7 @@ use hyper::body::{Body as _, Incoming};
 use hyper::{Method, Response, StatusCode};
 use hyper_util::client::legacy::connect::capture_connection;
 
-use super::Proxy;
+use super::{Goal, Proxy, drive};
 use crate::answer::{Answer, Refusal, Relayed, bad_body, outcome_unknown, say};
 use crate::inbound::{Detour, Inbound};
 use crate::links::SendError;
@@ -60,7 +60,7 @@ impl Proxy {
         if let Some(answer) = lookup.as_ref().and_then(|it| it.reuse()) {
             return answer;
         }
-        let mut answer = self.forward(inbound).await;
+        let mut answer = drive(self, inbound, Goal::Primary).await;
         let is_framed = answer.headers_mut().remove(headers::UNFRAMED).is_none();
         if !inbound.method.is_safe() && !answer.status().is_client_error() {
             cache.forget(inbound.path.as_str(), &inbound.headers);

@@ -1,18 +1,19 @@
-//! Has the primary answer reads while this node cannot: it is starting, far behind or ill, its
-//! program crashes, or its release is not the current one.
+//! Knows whether this node can serve: it may be starting, far behind or ill, or have a release that
+//! is not the current one.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use hyper::{Method, StatusCode, header};
 
-use super::{Current, ProgramObservations, Proxy, RETRY};
-use crate::answer::{Answer, body_lost, still_starting};
+use super::steps::RETRY;
+use super::{Current, Goal, ProgramObservations, Proxy, drive};
+use crate::answer::Answer;
 use crate::health::{Check, State};
 use crate::inbound::Inbound;
 use crate::port::{Primary, Service};
 use crate::{headers, spans, upgrade};
-use litefs_config::{Consistency, Redirect};
+use litefs_config::Consistency;
 
 /// The longest pause between two looks at a program that serves nothing.
 const LONGEST_LOOK: Duration = Duration::from_secs(2);
@@ -70,9 +71,8 @@ impl Proxy {
         ) = (true, super::Why::ListedLocal, None);
         if (!self.config.is_primary_only || self.node.cluster.primary() == Primary::Here)
             && self.check().state().await.0 == State::Ready
-            && let Some(answer) = self.answer(inbound, None).await
         {
-            return answer;
+            return drive(self, inbound, Goal::Check).await;
         }
         self.check().answer(None).await
     }
@@ -82,11 +82,9 @@ impl Proxy {
         matches!(self.node.health.service(), Service::All | Service::Reads)
     }
 
-    /// Has the current release answer a read. A page of the former release may still ask for its
-    /// assets, which only this node's program has. It gets those whose paths the user has listed.
-    pub(super) async fn answer_from_current(&self, inbound: &mut Inbound) -> Answer {
-        inbound.set_may_write(inbound.routed.why.place() != super::RunsOn::Local);
-        let answer = self.forward(inbound).await;
+    /// Replaces the current release's 404 by an asset that only this node's program has. A page of
+    /// the former release may still ask for one. It gets those whose paths the user has listed.
+    pub(super) async fn or_own_asset(&self, inbound: &mut Inbound, answer: Answer) -> Answer {
         if answer.status() != StatusCode::NOT_FOUND
             || inbound.method != Method::GET
             || !self.may_repeat(inbound).await
@@ -112,54 +110,13 @@ impl Proxy {
         own.map_or(answer, |own| upgrade::pass(inbound, own))
     }
 
-    /// Has the primary answer until this node has databases for its program. Returns nothing from
-    /// then on, also to a request that was waiting for a primary.
-    ///
-    /// A program that has crashed is starting too. Servers such as Gunicorn listen before they load
-    /// the program, so a request would wait there for the next crash.
-    pub(super) async fn answer_while_starting(&self, inbound: &mut Inbound) -> Option<Answer> {
-        if self.node.health.condition().has_unproven_program()
-            && self.check().can_forward
-            && !self.is_home(inbound)
-        {
-            let answer = match self.config.redirect {
-                Redirect::FlyReplay => self.replay(),
-                _ => self.detour(inbound).await,
-            };
-            if answer.is_some() {
-                return answer;
-            }
-        }
-        let deadline = inbound.started + self.config.timeouts.primary_redirect;
-        while !self.have_programs_started.load(Ordering::Acquire)
-            && !self.node.health.has_caught_up()
-        {
-            let changed = self.node.cluster.primary_changed();
-            if let Some(answer) = self.hand_to_primary(inbound).await {
-                return Some(answer);
-            }
-            if !inbound.body.is_whole() {
-                return Some(body_lost());
-            }
-            if Instant::now() >= deadline {
-                return Some(still_starting());
-            }
-            let _ = tokio::time::timeout(RETRY, changed).await;
-        }
-        None
-    }
-
-    /// Has the primary answer, if this node's databases are out of date and a primary is there.
-    pub(super) async fn answer_while_stale(&self, inbound: &mut Inbound) -> Option<Answer> {
+    /// Returns whether this node's databases are out of date for a read, or its disk is ill.
+    pub(super) fn is_stale_for(&self, level: Consistency) -> bool {
         let lag = self.config.max_lag.zip(self.node.health.lag_ms());
         let is_behind =
             lag.is_some_and(|(max, ms)| u128::from(ms.unsigned_abs()) > max.as_millis());
-        let is_stale = !self.node.health.has_caught_up()
-            || is_behind && inbound.options.level != Consistency::Eventual
-            || (self.node.health.condition().acute_illness()).is_some_and(|i| i.cause.is_of_disk());
-        match is_stale && !self.is_home(inbound) {
-            true => self.detour(inbound).await,
-            false => None,
-        }
+        !self.node.health.has_caught_up()
+            || is_behind && level != Consistency::Eventual
+            || (self.node.health.condition().acute_illness()).is_some_and(|i| i.cause.is_of_disk())
     }
 }

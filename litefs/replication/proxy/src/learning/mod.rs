@@ -117,7 +117,7 @@ impl PageClassifier {
         })
     }
 
-    pub(crate) fn note_run(&self, shapes: &Shapes, outcome: Outcome) {
+    fn note_run(&self, shapes: &Shapes, outcome: Outcome) {
         self.table.lock().note_run(shapes, outcome, wall_ms());
     }
 
@@ -134,7 +134,7 @@ impl PageClassifier {
 }
 
 /// Returns what a response shows without a look at the commits. An error shows nothing.
-pub(crate) fn outcome_of(status: StatusCode, is_bound: bool) -> Option<Outcome> {
+fn outcome_of(status: StatusCode, is_bound: bool) -> Option<Outcome> {
     match status.as_u16() {
         400.. => None,
         _ if is_bound => Some(Outcome::Bound),

@@ -17,7 +17,7 @@ use litefs_base::files;
 
 #[derive(Default)]
 pub(crate) struct Sharing {
-    /// The version of the primary's table. A primary of release 0.4.0 has none. A leaf lock.
+    /// The version of the primary's table, once this node has heard it. A leaf lock.
     of_primary: Mutex<Option<u64>>,
     stored_version: AtomicU64,
     /// Wakes the task that calls [`PageClassifier::due_report`].
@@ -36,10 +36,6 @@ pub(super) fn load(path: &Path) -> Table {
 impl PageClassifier {
     pub(crate) fn version(&self) -> u64 {
         self.table.lock().version
-    }
-
-    pub(crate) fn has_learning_primary(&self) -> bool {
-        self.sharing.of_primary.lock().is_some()
     }
 
     /// Notes the version of the primary's table.
