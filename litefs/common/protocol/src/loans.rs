@@ -1,7 +1,8 @@
 //! Loans: which node may write a database, and until when.
 //!
 //! [`lending`] has the primary's states, and [`borrowing`] those of a replica. `turns` orders the
-//! writers of one database. [`requests`] keeps loans and the proxy's requests apart.
+//! writers of one database, and `cycles` those that lock several. [`requests`] keeps loans and the
+//! proxy's requests apart.
 //! `write_forwarding` acts on these decisions on a node, and `protocol::sim::loans` in the
 //! simulation.
 //!
@@ -13,6 +14,7 @@
 //! at its own position, so nothing is lost or forked (INV-LOAN-1).
 
 pub mod borrowing;
+mod cycles;
 pub mod lending;
 pub mod requests;
 mod turns;

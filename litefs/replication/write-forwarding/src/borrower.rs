@@ -17,7 +17,7 @@ use litefs_ltx::Pos;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::Lender;
 use super::halt_lock::Locks;
@@ -48,6 +48,8 @@ const ANSWER: Duration = Duration::from_secs(4);
 const SLOWEST: u64 = 50_000;
 /// The pause between two tries to take SQLite's locks from programs.
 const LOCK_POLL: Duration = Duration::from_micros(300);
+/// A request for a loan that takes so long may wait for a loan of its own process.
+const SLOW_LOAN: Duration = Duration::from_millis(10);
 /// While the mount has this file, only a program with the halt lock commits on a replica.
 const NO_FORWARDING: &str = ".no-write-forwarding";
 
@@ -222,8 +224,8 @@ impl Borrower {
     }
 
     /// Borrows a database, or waits until a lent one is back. Gives up after a few seconds. Returns
-    /// whether it had to wait.
-    pub(super) fn obtain(&self, db: &Arc<Db>) -> bool {
+    /// whether the process `pid` had to wait.
+    pub(super) fn obtain(&self, db: &Arc<Db>, pid: u32) -> bool {
         if self.node.is_primary() {
             return self.lender.wait_for(db);
         }
@@ -233,13 +235,13 @@ impl Borrower {
         let wait = Wait::on([&self.returned]).by(begin + RETRY);
         let _ = wait.block_until(|| !(db.is_writable() && is_returning()));
         let waits = !db.is_writable() && self.node.role.forwards_writes;
-        while waits && self.borrow_or_queue(db) && begin.elapsed() < FORWARD_PATIENCE {}
+        while waits && self.borrow_or_queue(db, pid) && begin.elapsed() < FORWARD_PATIENCE {}
         waits
     }
 
     /// Asks once for a loan. Returns whether other writers come first.
-    fn borrow_or_queue(&self, db: &Arc<Db>) -> bool {
-        self.borrow(db, Purpose::Write).is_err_and(|error| {
+    fn borrow_or_queue(&self, db: &Arc<Db>, pid: u32) -> bool {
+        self.borrow_for(db, Purpose::Write, Some(pid)).is_err_and(|error| {
             // A busy handler asks many times a second.
             if litefs_base::complaint::is_news("borrow", &error.to_string()) {
                 tracing::info!(db = %db.name(), error = format!("{error:#}"), "a program wants to write; the primary does not lend the database");
@@ -249,11 +251,11 @@ impl Borrower {
     }
 
     /// Borrows a database for a program that waits in its busy handler.
-    pub(super) fn borrow_soon(self: &Arc<Self>, db: &Arc<Db>) {
+    pub(super) fn borrow_soon(self: &Arc<Self>, db: &Arc<Db>, pid: u32) {
         if !self.asking.lock().contains(db.name()) && !self.stopped.is_cancelled() {
             let (this, db) = (self.clone(), db.clone());
             self.runtime
-                .spawn_blocking(move || this.borrow_or_queue(&db));
+                .spawn_blocking(move || this.borrow_or_queue(&db, pid));
         }
     }
 
@@ -313,10 +315,15 @@ impl Borrower {
     /// # Errors
     /// No primary can be reached, or it does not lend the database now.
     pub(super) fn borrow(&self, db: &Arc<Db>, purpose: Purpose) -> anyhow::Result<()> {
+        self.borrow_for(db, purpose, None)
+    }
+
+    /// `pid` is the process that waits for the write lock, if one does.
+    fn borrow_for(&self, db: &Arc<Db>, purpose: Purpose, pid: Option<u32>) -> anyhow::Result<()> {
         let wait = Wait::on([&self.returned]).within(ANSWER);
         let entered = wait.block_until(|| self.asking.lock().insert(db.name().clone()));
         ensure!(entered.is_ok(), "it is being borrowed already");
-        let done = self.borrow_alone(db, purpose);
+        let done = self.borrow_alone(db, purpose, pid);
         self.asking.lock().remove(db.name());
         self.returned.notify();
         done
@@ -335,7 +342,7 @@ impl Borrower {
         bail!("a deploy is under way, or this node's release is not the current one")
     }
 
-    fn borrow_alone(&self, db: &Arc<Db>, purpose: Purpose) -> anyhow::Result<()> {
+    fn borrow_alone(&self, db: &Arc<Db>, purpose: Purpose, pid: Option<u32>) -> anyhow::Result<()> {
         self.check_release(db)?;
         let deadline = Instant::now() + ANSWER;
         let mut wait = Wait::on([&self.returned, &self.node.hooks.role_changed]).by(deadline);
@@ -353,7 +360,7 @@ impl Borrower {
         self.await_files(db, self.epochs.followed.load(Ordering::Acquire), deadline)?;
         let mut span = traces::WaitSpan::begin("borrow", traces::Kind::Client);
         span.text("db.namespace", db.name());
-        (self.begin_loan(db, purpose)).inspect_err(|error| span.fail(error))
+        (self.begin_loan(db, purpose, pid)).inspect_err(|error| span.fail(error))
     }
 
     /// Waits until the primary of an epoch has the files that rows may name (INV-FILES-6).
@@ -369,7 +376,32 @@ impl Borrower {
         Ok(())
     }
 
-    fn begin_loan(&self, db: &Arc<Db>, purpose: Purpose) -> anyhow::Result<()> {
+    /// Tells the primary which loans a process has locked while it waits for the loan `id`. It
+    /// does nothing if the result is dropped soon, because a look at the kernel's locks is slow.
+    fn tell_of_wait(&self, id: &str, pid: u32) -> Option<DropGuard> {
+        let dbs = Vec::from_iter(self.borrowed.lock().values().map(|loan| loan.db.clone()));
+        let this = self.this.upgrade().filter(|_| !dbs.is_empty())?;
+        let (refusals, id) = (self.refusals.get()?.clone(), id.to_owned());
+        let answered = CancellationToken::new();
+        let guard = answered.clone().drop_guard();
+        self.runtime.spawn(async move {
+            tokio::time::timeout(SLOW_LOAN, answered.cancelled())
+                .await
+                .err()?;
+            let borrower = this.clone();
+            let locked =
+                tokio::task::spawn_blocking(move || refusals.locked_by(&borrower, pid, &dbs));
+            for db in locked.await.ok()? {
+                if let Some(loan) = this.of(&db).filter(|loan| !loan.is_lost()) {
+                    this.renew(&loan, Some(&id)).await;
+                }
+            }
+            Some(())
+        });
+        Some(guard)
+    }
+
+    fn begin_loan(&self, db: &Arc<Db>, purpose: Purpose, pid: Option<u32>) -> anyhow::Result<()> {
         let url = self.target.borrow().clone();
         let url = url.context("no primary is known")?;
         let queued = self.queued.lock().remove(db.name());
@@ -377,7 +409,10 @@ impl Borrower {
         let sent = Instant::now();
         let query = [("name", db.name().as_str()), ("id", &id)];
         let asked = self.ask_for(&url, &query);
-        let loan = self.runtime.block_on(asked).inspect_err(|error| {
+        let telling = pid.and_then(|pid| self.tell_of_wait(&id, pid));
+        let loan = self.runtime.block_on(asked);
+        drop(telling);
+        let loan = loan.inspect_err(|error| {
             if error.is::<InUse>() {
                 self.queued.lock().insert(db.name().clone(), id.clone());
             }
@@ -465,7 +500,8 @@ impl Borrower {
                     }
                     Action::Renew(until) => {
                         // The next action notices a timeout.
-                        let _ = tokio::time::timeout_at(until.into(), this.renew(&loan)).await;
+                        let _ =
+                            tokio::time::timeout_at(until.into(), this.renew(&loan, None)).await;
                     }
                     Action::Return => drop(tokio::task::spawn_blocking(move || this.close(&loan))),
                     Action::Wait(until) => {
@@ -495,8 +531,9 @@ impl Borrower {
         }
     }
 
-    /// Asks for more time, and names the process for which others wait.
-    async fn renew(self: &Arc<Self>, borrowed: &Borrowed) {
+    /// Asks for more time, and names the process for which others wait. `awaited` is a loan for
+    /// which that process waits itself.
+    async fn renew(self: &Arc<Self>, borrowed: &Borrowed, awaited: Option<&str>) {
         let (this, db) = (self.clone(), borrowed.db.clone());
         let process = match self.is_wanted(&db) {
             true => tokio::task::spawn_blocking(move || this.holder(&db))
@@ -511,6 +548,7 @@ impl Borrower {
             ("renew", "true"),
             ("node", &self.node.hostname),
             ("process", process.as_deref().unwrap_or_default()),
+            ("awaits", awaited.unwrap_or_default()),
         ];
         let asked_at = Instant::now();
         match self.ask_for(&borrowed.url, &query).await {

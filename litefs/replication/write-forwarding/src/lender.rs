@@ -185,6 +185,7 @@ impl Lender {
         let answer = self.state.lock().ask(ask, Instant::now(), is_free);
         Ok(match answer {
             Answer::Wait => Tried::Queued,
+            Answer::Refuse => return Err(cycle(name)),
             Answer::Revoke if !self.revoke(db, id)? => Tried::Locked,
             Answer::Revoke | Answer::Lent => Tried::Lent(self.loan(db, id, epoch)),
         })
@@ -271,7 +272,8 @@ impl Lender {
     /// Lends a database.
     ///
     /// # Errors
-    /// `NotPrimary`, `NotFound`, `InUse` while somebody else writes it.
+    /// `NotPrimary`, `NotFound`, `InUse` while somebody else writes it, `Conflict` if that writer
+    /// waits for this borrower.
     pub(crate) fn lend(&self, name: &DbName, id: &str) -> Result<Loan, NodeError> {
         let db = self.db(name)?;
         let begin = Instant::now();
@@ -338,6 +340,14 @@ impl Lender {
             tracing::warn!(loan = id, "{blocking}");
         }
         Ok(self.loan(&db, id, epoch))
+    }
+
+    /// Notes that the writer of a loan waits for the loan `awaited`.
+    pub(crate) fn note_wait(&self, name: &DbName, id: &str, awaited: &str) {
+        if let Ok(pos) = self.db(name).map(|db| db.pos()) {
+            (self.state.lock()).writer_awaits(name, id, pos, awaited, Instant::now());
+            self.queue_moved.notify();
+        }
     }
 
     /// Takes it back; one that is over already is no error.
@@ -459,6 +469,13 @@ fn refused(what: String) -> NodeError {
     NodeError::Conflict {
         what,
         remedy: "the transaction did not take place: run it again".to_owned(),
+    }
+}
+
+fn cycle(name: &DbName) -> NodeError {
+    NodeError::Conflict {
+        what: format!("the writer of {name} waits for a database that this writer has locked"),
+        remedy: "lock attached databases in the same order on all nodes".to_owned(),
     }
 }
 

@@ -195,7 +195,7 @@ impl Refusals {
         if had_work {
             self.wake();
         }
-        let has_waited = waits && borrower.obtain(db);
+        let has_waited = waits && borrower.obtain(db, pid);
         let outcome = match db.is_writable() {
             true if has_waited && foreign_count(db) != before => Outcome::Overtaken,
             true => return,
@@ -221,6 +221,20 @@ impl Refusals {
             |ino| database_of(borrower, ino, start).is_some_and(|it| it.name() == db.name());
         let mut holders = processes::lock_holders(connection, start).into_iter();
         holders.find_map(|(pid, ino)| is_db(ino).then_some(pid))
+    }
+
+    /// Returns those of `dbs` whose write lock a process has.
+    pub(crate) fn locked_by(&self, borrower: &Borrower, pid: u32, dbs: &[Arc<Db>]) -> Vec<Arc<Db>> {
+        let Some(connection) = self.connection else {
+            let is_locked = |db: &&Arc<Db>| self.writer_of(borrower, db) == Some(pid);
+            return dbs.iter().filter(is_locked).cloned().collect();
+        };
+        // One look at the kernel's list serves for all databases.
+        let holders = processes::lock_holders(connection, shm::WRITE.start).into_iter();
+        (holders.filter(|(holder, _)| *holder == pid))
+            .filter_map(|(_, ino)| database_of(borrower, ino, shm::WRITE.start))
+            .filter(|locked| dbs.iter().any(|db| db.name() == locked.name()))
+            .collect()
     }
 
     /// Has the thread follow the attempts that it has not read itself.
@@ -365,7 +379,7 @@ impl Refusals {
             self.note_beginning(state, db, pid);
         }
         if borrower.node.role.forwards_writes && state.attempts.count_for_loan(db.name(), now) {
-            borrower.borrow_soon(db);
+            borrower.borrow_soon(db, pid);
         }
     }
 }

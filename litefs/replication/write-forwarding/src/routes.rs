@@ -32,6 +32,10 @@ pub fn routes(node: Option<Arc<Lender>>) -> Table {
                 "process",
                 "with `renew`, the process that keeps the database",
             )
+            .optional(
+                "awaits",
+                "with `renew`, a loan for which that process waits",
+            )
             .may_fail(423, "Another program writes the database.")
             .to(lend),
         Route::delete("/halt", Need::Node, Kind::Loan)
@@ -62,6 +66,7 @@ struct LoanQuery {
     renew: bool,
     node: Option<String>,
     process: Option<String>,
+    awaits: Option<String>,
 }
 
 impl LoanQuery {
@@ -100,9 +105,15 @@ async fn lend(
         node: printable(query.node.as_deref()),
         process: printable(query.process.as_deref()),
     };
+    let awaited = printable(query.awaits.as_deref());
     let (db, id) = query.read()?;
     let lend = move || match is_renewal {
-        true => node.renew(&db, &id, holder),
+        true => {
+            if let Some(awaited) = awaited {
+                node.note_wait(&db, &id, &awaited);
+            }
+            node.renew(&db, &id, holder)
+        }
         false => traced("lend", headers, || node.lend(&db, &id)),
     };
     blocking(lend).await.map(Json)

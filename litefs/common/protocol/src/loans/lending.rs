@@ -13,6 +13,7 @@ use litefs_ltx::Pos;
 use litefs_mutation::mutated;
 use serde::{Deserialize, Serialize};
 
+use super::cycles::Cycles;
 use super::requests::{Requests, Ticket};
 use super::turns::Turns;
 use litefs_base::DbName;
@@ -82,6 +83,8 @@ pub enum Answer {
     /// Respond with the loan. The borrower has missed an earlier response.
     Lent,
     Wait,
+    /// Refuse it. The loan ahead of it waits for one that its own writer has.
+    Refuse,
 }
 
 /// The user of a loan, as far as the borrower has named it.
@@ -118,6 +121,7 @@ impl std::fmt::Display for BlockingLoan {
 pub struct Lending {
     loans: BTreeMap<DbName, Loan>,
     turns: BTreeMap<DbName, Turns>,
+    cycles: Cycles,
     requests: Requests,
 }
 
@@ -126,11 +130,20 @@ impl Lending {
     pub fn borrower_arrives(&mut self, db: &DbName, id: &str, now: Instant) {
         self.turns.retain(|_, turns| !turns.is_over(now));
         self.turns(db).asks(id, now);
+        self.cycles.arrives(db, id, now);
     }
 
     /// Notes that a request has ended without the loan.
     pub fn borrower_leaves(&mut self, db: &DbName, id: &str, now: Instant) {
         self.turns(db).leaves(id, now);
+        self.cycles.leaves(id);
+    }
+
+    /// Notes that the writer of the loan `id` waits for the loan `awaited`. `pos` is that of `db`.
+    pub fn writer_awaits(&mut self, db: &DbName, id: &str, pos: Pos, awaited: &str, now: Instant) {
+        if self.loan(db, id).is_some() {
+            self.cycles.awaits(db, pos, awaited, now);
+        }
     }
 
     /// Decides about a waiting request. In its turn, `is_free` says whether the node can lend.
@@ -138,16 +151,22 @@ impl Lending {
         let Ask { db, id, epoch, .. } = ask;
         if self.renew(db, id, epoch, now) {
             self.turns(db).lent(id);
+            self.cycles.leaves(id);
             return Answer::Lent;
         }
         // A loan ends with its epoch.
         if let Some(loan) = self.loans.get_mut(db).filter(|it| it.epoch == epoch) {
             loan.blocks_since.get_or_insert(now);
-            return Answer::Wait;
+            return match self.cycles.must_yield(db, ask.pos, id, now) {
+                true => Answer::Refuse,
+                false => Answer::Wait,
+            };
         }
-        let may_begin = self.turns(db).is_turn_of(id, ask.pos, now)
-            && is_free()
-            && (!ask.is_proxied || self.requests.try_lend(now));
+        let is_turn = match self.cycles.is_turn_of(id, now, |db| !self.is_here(db)) {
+            Some(is_turn) => is_turn && !self.turns(db).is_local_turn(ask.pos, now),
+            None => self.turns(db).is_turn_of(id, ask.pos, now),
+        };
+        let may_begin = is_turn && is_free() && (!ask.is_proxied || self.requests.try_lend(now));
         if !may_begin {
             return Answer::Wait;
         }
@@ -172,6 +191,7 @@ impl Lending {
         let until = now + LOAN_TTL;
         loan.stage = Stage::Out { until };
         self.turns(db).lent(id);
+        self.cycles.leaves(id);
         true
     }
 
@@ -228,6 +248,7 @@ impl Lending {
         }
         self.loans.remove(db);
         self.turns(db).returned(pos, now);
+        self.cycles.returned(db);
         true
     }
 
@@ -236,6 +257,7 @@ impl Lending {
         let all = self.all();
         self.loans.clear();
         self.turns.clear();
+        self.cycles = Cycles::default();
         all
     }
 
@@ -258,6 +280,7 @@ impl Lending {
     pub fn is_wanted(&self, db: &DbName) -> bool {
         self.loans.get(db).is_some_and(|it| it.wanted_at.is_some())
             || self.turns.get(db).is_some_and(Turns::has_borrowers)
+            || self.cycles.is_wanted(db)
     }
 
     /// Asks all databases back, and returns whether they are here.

@@ -111,13 +111,13 @@ impl Turns {
 
     /// Returns whether the database, which is at `at` and is not lent, may be lent as `id`.
     pub(super) fn is_turn_of(&self, id: &str, at: Pos, now: Instant) -> bool {
-        if let Local::Writing { since, waited, pos } = self.local
-            && now < since + LOCAL_TURN
-            && (at == pos || now < since + waited)
-        {
-            return false;
-        }
-        self.next().is_none_or(|next| next.id == id)
+        !self.is_local_turn(at, now) && self.next().is_none_or(|next| next.id == id)
+    }
+
+    /// Returns whether the primary's programs have their turn at the database, which is at `at`.
+    pub(super) fn is_local_turn(&self, at: Pos, now: Instant) -> bool {
+        matches!(self.local, Local::Writing { since, waited, pos }
+            if now < since + LOCAL_TURN && (at == pos || now < since + waited))
     }
 
     /// Returns the next moment at which time alone may end the turn of the primary's programs.
