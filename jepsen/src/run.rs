@@ -364,6 +364,7 @@ impl Plan {
                 .chain(receipts.site.iter().map(|it| format!("site: {it}")))
                 .chain(receipts.site.iter().filter_map(|it| it.deploys.summary()))
                 .chain(checker::reminders_checked(&evidence))
+                .chain([format!("excused: {}", checker::excuses(&evidence))])
                 .chain(
                     (agreed_count > 0).then(|| format!("feed: {agreed_count} comparisons agreed")),
                 )

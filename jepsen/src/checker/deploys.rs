@@ -8,6 +8,8 @@
 
 use serde::Serialize;
 
+use super::excuses::Excuses;
+use super::site::overtaken;
 use super::{Anomaly, Evidence, Reminder, Uploads, Visit, anomaly};
 use crate::history::Micros;
 
@@ -118,9 +120,10 @@ impl Deploys {
             all.extend(rollout.faults(uploads, self.first_writes(rollout).len()));
         }
         if !self.rollouts.is_empty() && !self.had_fault() {
+            let overtaken = overtaken(visits, &mut Excuses::default());
             let visits = visits
                 .iter()
-                .filter(|visit| !self.is_in_outage(visit) && !visit.has_met_commit())
+                .filter(|visit| !self.is_in_outage(visit) && !overtaken.contains(&visit.id))
                 .filter(|visit| !is_barred_seldom_write(visit));
             all.extend(visits.filter_map(|visit| {
                 let error = visit
@@ -326,12 +329,18 @@ mod tests {
             ),
             ("return", 0, ": 502", false),
         ] {
-            let visits = [Visit {
+            let failed = Visit {
                 kind,
+                id: 1,
                 request_count,
                 error: Some(error.into()),
                 ..Visit::default()
-            }];
+            };
+            let writer = Visit {
+                kind: "note",
+                ..Visit::default()
+            };
+            let visits = [failed, writer];
             assert_eq!(is_right(BAD, &[], &visits), is_excused, "{kind} {error}");
             assert!(is_right(
                 Rollout {

@@ -22,27 +22,27 @@ const GUARANTEE: &str = "durable";
 /// No replica is further behind, even where writers use up the machine.
 pub(super) const BEHIND: Micros = 5_000_000;
 
-/// What accounts for a row that is missing: one loss has many.
+/// The loss to which a missing row belongs. It follows the write, and the durability limits it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Excuse {
+pub enum Loss {
     /// The number of what is kept apart.
     KeptApart(usize),
     /// The disk of a node was lost, then.
     DiskLost(usize, Micros),
 }
 
-impl fmt::Display for Excuse {
+impl fmt::Display for Loss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Excuse::KeptApart(_) => f.write_str("a history that lost and is kept apart"),
-            Excuse::DiskLost(node, _) => write!(f, "the disk that n{node} lost"),
+            Loss::KeptApart(_) => f.write_str("a history that lost and is kept apart"),
+            Loss::DiskLost(node, _) => write!(f, "the disk that n{node} lost"),
         }
     }
 }
 
 /// Acknowledged rows that a node does not hold at the end, with what accounts for them: nothing, if they are lost.
 #[must_use]
-pub fn missing<'a>(evidence: &'a Evidence, db: &'a str) -> Vec<(&'a Operation, Option<Excuse>)> {
+pub fn missing<'a>(evidence: &'a Evidence, db: &'a str) -> Vec<(&'a Operation, Option<Loss>)> {
     let present: Vec<BTreeSet<i64>> = held(evidence, db);
     let acknowledged = evidence.of(db).filter(|o| o.outcome == Outcome::Ok);
     let written = acknowledged.filter_map(|o| match o.op {
@@ -65,13 +65,13 @@ pub fn missing<'a>(evidence: &'a Evidence, db: &'a str) -> Vec<(&'a Operation, O
         let has_it = |(rows, survives): &(&BTreeSet<i64>, Option<Micros>)| {
             rows.contains(&id) && (survives.is_none() || operation.end >= *survives)
         };
-        let entry = apart.iter().position(has_it).map(Excuse::KeptApart);
+        let entry = apart.iter().position(has_it).map(Loss::KeptApart);
         entry.or_else(|| {
             let acknowledged = operation.end.unwrap_or(operation.begin);
             let since = acknowledged..=acknowledged + BEHIND;
             let mut lost = evidence.faults.lost_disks.iter();
             lost.find(|(node, at)| *node == operation.node && since.contains(at))
-                .map(|(node, at)| Excuse::DiskLost(*node, *at))
+                .map(|(node, at)| Loss::DiskLost(*node, *at))
         })
     };
     let excused = missing.into_iter().map(|(o, id)| (o, excuse(o, id)));
@@ -93,7 +93,7 @@ pub(super) fn held(evidence: &Evidence, db: &str) -> Vec<BTreeSet<i64>> {
 
 /// Missing rows by loss, in the order in which they were acknowledged.
 fn losses<'a>(evidence: &'a Evidence, db: &'a str) -> Vec<Vec<&'a Operation>> {
-    let mut losses: BTreeMap<Excuse, Vec<&Operation>> = BTreeMap::new();
+    let mut losses: BTreeMap<Loss, Vec<&Operation>> = BTreeMap::new();
     for (operation, excuse) in missing(evidence, db) {
         if let Some(excuse) = excuse {
             losses.entry(excuse).or_default().push(operation);

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use super::durable::{Excuse, held, missing};
+use super::durable::{Loss, held, missing};
 use super::{Anomaly, Evidence, anomaly};
 use crate::history::{Micros, Op, Operation, Outcome};
 
@@ -46,7 +46,7 @@ pub fn fenced(evidence: &Evidence) -> Vec<Anomaly> {
             .into_iter()
             .find_map(|(late, excuse)| {
                 let is_late =
-                    matches!(excuse, Some(Excuse::KeptApart(_))) && is_awake(evidence, late);
+                    matches!(excuse, Some(Loss::KeptApart(_))) && is_awake(evidence, late);
                 Some((late, took_over(late).filter(|_| is_late)?))
             });
         if let Some((late, other)) = late {

@@ -15,6 +15,7 @@ mod deploys;
 mod dirty;
 mod drill;
 mod durable;
+mod excuses;
 mod fenced;
 mod gaps;
 mod graph;
@@ -61,6 +62,7 @@ pub use deploys::{Deploys, Rollout, deploys, migration_prefix};
 pub use dirty::dirty;
 pub use drill::{Contents, Disaster, Drill, Positions, State, Upload, drill};
 pub use durable::{durable, missing};
+pub use excuses::{Excuse, Excuses, Kind as ExcuseKind};
 pub use fenced::fenced;
 pub use gaps::{gaps, gaps_compared};
 pub use graph::{Cycle, Graph, Kind, Kinds};
@@ -297,6 +299,19 @@ pub fn check(evidence: &Evidence) -> Vec<Anomaly> {
     all.extend(serializable(evidence));
     all.extend(sessions(evidence));
     all
+}
+
+/// Returns the excuses that the checkers grant in a run.
+#[must_use]
+pub fn excuses(evidence: &Evidence) -> Excuses {
+    let mut excuses = Excuses::default();
+    if let Some(run) = &evidence.watched.sleeps {
+        sleeps::unexcused(evidence, run, &mut excuses);
+    }
+    if let Some(site) = &evidence.watched.receipts.site {
+        site::overtaken(&site.cluster.all, &mut excuses);
+    }
+    excuses
 }
 
 fn anomaly(guarantee: &'static str, db: &str, text: impl Into<String>) -> Anomaly {

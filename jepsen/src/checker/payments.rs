@@ -1,7 +1,7 @@
 //! Guarantee: a call that follows a commit is made once, whatever the fault (adr/0029).
 //!
 //! Each payment has the next number of a table. If a failover loses a number whose call has left,
-//! the next payment gets that number again. Only a node of release 0.6 is excused.
+//! the next payment gets that number again.
 
 use std::collections::BTreeMap;
 
@@ -33,16 +33,13 @@ pub struct Payment {
 /// Checks the payments, if the run has the site.
 #[must_use]
 pub fn payments(evidence: &Evidence) -> Vec<Anomaly> {
-    (evidence.watched.receipts.site.as_ref())
-        .map_or_else(Vec::new, |site| faults(&site.payments, site.upgraded))
+    (evidence.watched.receipts.site.as_ref()).map_or_else(Vec::new, |site| faults(&site.payments))
 }
 
-fn faults(payments: &[Payment], upgraded: Micros) -> Vec<Anomaly> {
+fn faults(payments: &[Payment]) -> Vec<Anomaly> {
     let (mut all, mut known) = (Vec::new(), BTreeMap::new());
     for payment in payments {
-        if let Some(first) = known.insert(payment.no, payment)
-            && first.at >= upgraded
-        {
+        if let Some(first) = known.insert(payment.no, payment) {
             let text = format!("{first:?} was repeated by {payment:?}");
             all.push(anomaly("paid once", "", text));
         }
@@ -61,16 +58,14 @@ mod tests {
 
     #[test]
     fn a_number_that_is_paid_twice_is_found_and_so_is_a_run_without_payments() {
-        let verdicts = |numbers: &[i64], upgraded| {
+        let verdicts = |numbers: &[i64]| {
             let payers = [Payer::Worker, Payer::Handler].into_iter().cycle();
             let all = (1..).zip(numbers).zip(payers);
             let all = Vec::from_iter(all.map(|((at, &no), payer)| Payment { no, payer, at }));
-            Vec::from_iter(faults(&all, upgraded).iter().map(|it| it.guarantee)).join(", ")
+            Vec::from_iter(faults(&all).iter().map(|it| it.guarantee)).join(", ")
         };
-        assert_eq!(verdicts(&[1, 3, 2], 0), "");
-        assert_eq!(verdicts(&[1, 2, 2], 0), "paid once");
-        assert_eq!(verdicts(&[1, 2, 2], 2), "paid once");
-        assert_eq!(verdicts(&[1, 2, 2], 3), "");
-        assert_eq!(verdicts(&[1], 0), PROOF);
+        assert_eq!(verdicts(&[1, 3, 2]), "");
+        assert_eq!(verdicts(&[1, 2, 2]), "paid once");
+        assert_eq!(verdicts(&[1]), PROOF);
     }
 }

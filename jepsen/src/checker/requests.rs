@@ -1,5 +1,4 @@
-//! Guarantees about single requests of the site. No fault excuses a violation. Only a node of
-//! release 0.5 does, as in `site`.
+//! Guarantees about single requests of the site. No fault excuses a violation.
 //!
 //! | guarantee | |
 //! |---|---|
@@ -15,8 +14,7 @@ use super::{Anomaly, Evidence, Visit, Visits, anomaly};
 /// Checks the requests, if the run has any visits.
 #[must_use]
 pub fn requests(evidence: &Evidence) -> Vec<Anomaly> {
-    (evidence.watched.receipts.site.as_ref())
-        .map_or_else(Vec::new, |site| faults(&site.without_old_faults()))
+    (evidence.watched.receipts.site.as_ref()).map_or_else(Vec::new, |site| faults(&site.cluster))
 }
 
 fn faults(visits: &Visits) -> Vec<Anomaly> {

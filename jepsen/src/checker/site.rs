@@ -8,13 +8,14 @@
 //! | a row that a response has shown | is on all nodes at the end | the same |
 //!
 //! After a fault the next worker may repeat a job. A seldom write may fail even without a fault:
-//! see [`Visit::has_met_commit`]. Release 0.5.0 may run a `GET` twice, and may hide the row of a
-//! streamed response from its client. Only those two are excused, until its last node has ended.
+//! see [`overtaken`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
+use super::durable::BEHIND;
+use super::excuses::{Excuse, Excuses, Kind};
 use super::{Anomaly, Deploys, Evidence, PROOF, alive, anomaly};
 use crate::history::Micros;
 
@@ -46,13 +47,39 @@ pub struct Visit {
 }
 
 impl Visit {
-    /// Returns whether a seldom write failed on a replica after its transaction had read. Another
-    /// node's commit causes that, and the proxy repeats no run that asked to write (INV-PROXY-7).
-    pub(super) fn has_met_commit(&self) -> bool {
+    /// Returns whether a seldom write failed on a replica after its transaction had read.
+    fn has_failed_after_reading(&self) -> bool {
         (self.kind, self.request_count) == ("return", 0)
             && (self.error.as_deref())
                 .is_some_and(|error| error.contains(": 500 read first on a replica: DatabaseBusy"))
     }
+
+    fn may_have_committed(&self) -> bool {
+        !matches!(self.kind, "browse" | "assets") && !self.has_failed_after_reading()
+    }
+}
+
+/// Returns the ids of the seldom writes that another visitor's commit has failed. Their replica did
+/// not have that commit when they read, and the proxy repeats no run that asked to write
+/// (INV-PROXY-7).
+pub(super) fn overtaken(visits: &[Visit], excuses: &mut Excuses) -> BTreeSet<i64> {
+    let mut is_excused = |visit: &Visit| {
+        let rivals = (visits.iter())
+            .filter(|rival| rival.may_have_committed() && visit.begin <= rival.end + BEHIND);
+        let commits = rivals.map(|rival| Excuse {
+            kind: Kind::WriteAfterCommit,
+            began: rival.begin,
+            node: rival.node,
+        });
+        excuses.charge(commits, visit.end)
+    };
+    let failed = visits
+        .iter()
+        .filter(|visit| visit.has_failed_after_reading());
+    failed
+        .filter(|visit| is_excused(visit))
+        .map(|visit| visit.id)
+        .collect()
 }
 
 /// The visits to one deployment.
@@ -79,30 +106,6 @@ pub struct Site {
     pub replica_write_count: usize,
     /// The releases that were deployed meanwhile.
     pub deploys: Deploys,
-    /// When the last node of release 0.5 ended, or 0.
-    pub upgraded: Micros,
-}
-
-impl Site {
-    /// Returns the cluster's visits without the two faults of release 0.5, where it may have
-    /// caused them.
-    pub(super) fn without_old_faults(&self) -> Visits {
-        let (mut visits, mut early) = (self.cluster.clone(), BTreeSet::new());
-        for visit in (visits.all.iter_mut()).filter(|visit| visit.begin < self.upgraded) {
-            early.insert(visit.id.to_string());
-            if visit.kind == "stream" {
-                (visit.responses).pop_if(|last| last.ends_with(": 200 missing"));
-            }
-        }
-        for (cause, count) in &mut visits.effects {
-            // A cause ends with its visit's number.
-            let id = cause.rsplit(['/', '=', ' ']).next().unwrap_or_default();
-            if *count == 2 && cause.starts_with("GET ") && early.contains(id) {
-                *count = 1;
-            }
-        }
-        visits
-    }
 }
 
 impl std::fmt::Display for Site {
@@ -116,7 +119,7 @@ impl std::fmt::Display for Site {
              replicas served {} of {} requests, and began {} writes",
             self.cluster.all.len(),
             sum(|it| it.error.iter().len()),
-            sum(|visit| visit.has_met_commit().into()),
+            sum(|visit| visit.has_failed_after_reading().into()),
             self.cluster.effects.values().sum::<usize>(),
             self.plain.effects.values().sum::<usize>(),
             self.payments.len(),
@@ -144,12 +147,13 @@ pub fn site(evidence: &Evidence) -> Vec<Anomaly> {
     let Some(site) = &evidence.watched.receipts.site else {
         return Vec::new();
     };
-    let judged = site.without_old_faults();
-    let (visits, is_healthy) = (&judged.all, evidence.faults.is_healthy);
+    let (visits, is_healthy) = (&site.cluster.all, evidence.faults.is_healthy);
+    let overtaken = overtaken(visits, &mut Excuses::default());
     let plain = BTreeMap::from_iter(site.plain.all.iter().map(|it| (it.id, it)));
-    let mut all = wrong_effects([&judged.effects, &site.plain.effects], is_healthy);
+    let mut all = wrong_effects([&site.cluster.effects, &site.plain.effects], is_healthy);
     for visit in visits {
-        all.extend(compare(visit, plain.get(&visit.id).copied(), is_healthy));
+        let may_fail = !is_healthy || overtaken.contains(&visit.id);
+        all.extend(compare(visit, plain.get(&visit.id).copied(), may_fail));
         all.extend(lost_rows(visit, evidence));
     }
     for (kind, node) in not_resumed(visits, evidence.healed) {
@@ -165,7 +169,7 @@ pub fn site(evidence: &Evidence) -> Vec<Anomaly> {
     all
 }
 
-fn compare(visit: &Visit, plain: Option<&Visit>, is_healthy: bool) -> Option<Anomaly> {
+fn compare(visit: &Visit, plain: Option<&Visit>, may_fail: bool) -> Option<Anomaly> {
     let name = format!("{} {} at {}", visit.kind, visit.id, visit.begin);
     let Some(plain @ Visit { error: None, .. }) = plain else {
         let why = plain
@@ -180,7 +184,7 @@ fn compare(visit: &Visit, plain: Option<&Visit>, is_healthy: bool) -> Option<Ano
     let mut pairs = visit.responses.iter().zip(&plain.responses);
     let text = match (pairs.find(|(ours, theirs)| ours != theirs), &visit.error) {
         (Some((ours, theirs)), _) => format!("{name} got {ours:?}, and on one machine {theirs:?}"),
-        (None, Some(error)) if is_healthy && !visit.has_met_commit() => {
+        (None, Some(error)) if !may_fail => {
             format!("{name} failed without a fault: {error}")
         }
         (None, _) => return None,
@@ -223,10 +227,6 @@ mod tests {
     /// Changes a good run with one visit before healing and one after it. Returns the violated
     /// guarantees without faults, and with them.
     fn verdicts(change: impl Fn(&mut Site)) -> [String; 2] {
-        verdicts_with_upgrade(0, change)
-    }
-
-    fn verdicts_with_upgrade(upgraded: Micros, change: impl Fn(&mut Site)) -> [String; 2] {
         let visit = |id: i64| Visit {
             kind: "note",
             id,
@@ -250,7 +250,6 @@ mod tests {
                 is_primary_only: false,
                 replica_write_count: 1,
                 deploys: Deploys::default(),
-                upgraded,
             }));
             Vec::from_iter(site(&run).iter().map(|it| it.guarantee)).join(", ")
         })
@@ -292,14 +291,41 @@ mod tests {
             ("return", "502 the outcome is unknown", false),
             ("note", "500 read first on a replica: DatabaseBusy 5", false),
         ] {
-            let plain = Visit::default();
-            let visit = Visit {
-                kind,
-                error: Some(format!("GET /feed at n1: {error}")),
+            let found = verdicts(|site| {
+                let visit = &mut site.cluster.all[1];
+                (visit.kind, visit.end) = (kind, visit.begin);
+                visit.error = Some(format!("GET /feed at n1: {error}"));
+            });
+            assert_eq!(!found[0].contains(GUARANTEE), is_excused, "{kind} {error}");
+        }
+    }
+
+    #[test]
+    fn a_seldom_write_may_fail_only_after_a_recent_commit_and_two_at_most_after_each() {
+        let at = 2 * BEHIND;
+        for (kind, begin, end, excused_count) in [
+            ("note", at - 9, at + 9, 2),
+            ("note", 0, at - BEHIND, 2),
+            ("note", 0, at - BEHIND - 1, 0),
+            ("note", at + 1, at + 9, 0),
+            ("browse", at - 9, at + 9, 0),
+        ] {
+            let mut visits = Vec::from_iter((1..=3).map(|id| Visit {
+                kind: "return",
+                id,
+                begin: at,
+                end: at,
+                error: Some(": 500 read first on a replica: DatabaseBusy".to_owned()),
                 ..Visit::default()
-            };
-            let found = compare(&visit, Some(&plain), true);
-            assert_eq!(found.is_none(), is_excused, "{kind} {error}");
+            }));
+            visits.push(Visit {
+                kind,
+                begin,
+                end,
+                ..Visit::default()
+            });
+            let excused = overtaken(&visits, &mut Excuses::default());
+            assert_eq!(excused.len(), excused_count, "{kind} {begin} {end}");
         }
     }
 
@@ -320,37 +346,6 @@ mod tests {
         ] {
             let found = verdicts(|it| it.cluster.effects.extend([(cause.into(), count)]));
             assert_eq!(found, [GUARANTEE, with_faults], "{cause} {count}");
-        }
-    }
-
-    #[test]
-    fn an_older_version_excuses_only_the_second_mail_of_a_get_that_began_beside_it() {
-        for (cause, count, verdict) in [
-            ("GET /verify?code=1", 2, ""),
-            ("GET /verify?code=1", 3, GUARANTEE),
-            ("GET /verify?code=2", 2, GUARANTEE),
-            ("POST /notes/1", 2, GUARANTEE),
-        ] {
-            let mail = |site: &mut Site| {
-                site.cluster.effects.insert(cause.into(), count);
-                site.plain.effects.insert(cause.into(), 1);
-            };
-            assert_eq!(verdicts_with_upgrade(2, mail)[1], verdict, "{cause}");
-        }
-    }
-
-    #[test]
-    fn an_older_version_excuses_only_the_missing_row_of_a_stream_that_began_beside_it() {
-        for (index, response, verdict) in [
-            (0, "GET /notes/1: 200 missing", ""),
-            (0, "GET /notes/1: 200 other", GUARANTEE),
-            (1, "GET /notes/2: 200 missing", GUARANTEE),
-        ] {
-            let found = verdicts_with_upgrade(2, |site| {
-                (site.cluster.all.iter_mut()).for_each(|visit| visit.kind = "stream");
-                site.cluster.all[index].responses[1] = response.into();
-            });
-            assert_eq!(found[1], verdict, "{response}");
         }
     }
 

@@ -2,22 +2,28 @@
 //!
 //! | guarantee | |
 //! |---|---|
-//! | served | no request fails without a kill near it |
+//! | served | no request fails without a kill shortly before |
 //! | fresh | a woken machine shows each row that was acknowledged before its start |
 //! | shown | every node ends with each row that a visitor saw |
 //! | once | no write sends its mail twice |
 //! | one cluster | all volumes have the same cluster id, at all times |
 //! | deploys | each release migrates once, and meets only its own schema |
-//! | quiet | no incident opens without a kill near it, or the restart of one of two machines |
+//! | quiet | no incident opens without a kill shortly before, or the stop of one of two machines |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use super::{Anomaly, Evidence, PROOF, anomaly, durable};
+use super::excuses::{Excuse, Excuses, Kind, OF_KILL, OF_STOP};
+use super::{Anomaly, Evidence, Incident, PROOF, RESUME, anomaly, durable};
 use crate::history::{Event, Level, Micros, Op, Outcome};
 
-/// A kill excuses a request that begins so long after it, and an incident so long around it.
+/// A fault excuses a request or an incident that begins so long after it.
 const NEAR: Micros = 5_000_000;
+/// A request that has waited so long hangs, and a kill from then on does not excuse it.
+const HUNG: Micros = 10_000_000;
+/// litefs dates an incident from a node's last sign of life. That is at most the longest lease of a
+/// busy machine before the node's end.
+const BACKDATED: Micros = 3_000_000;
 
 /// The only request of one visitor.
 #[derive(Debug, Clone, Default)]
@@ -53,10 +59,10 @@ pub struct Sleeps {
     pub aimed_count: u64,
     /// The host and the time of each start of a machine.
     pub starts: Vec<(usize, Micros)>,
-    /// The time of each kill.
-    pub kills: Vec<Micros>,
-    /// When a deploy has stopped one of two machines. The other has no majority then.
-    pub outages: Vec<Micros>,
+    /// The host and the time of each kill.
+    pub kills: Vec<(usize, Micros)>,
+    /// The same for each stop of one of two machines by a deploy. The other has no majority then.
+    pub outages: Vec<(usize, Micros)>,
     /// The ids that the volumes have had.
     pub cluster_ids: BTreeSet<String>,
     /// How often the migration of each release has taken effect.
@@ -118,10 +124,47 @@ impl Sleeps {
         })
     }
 
-    fn has_kill(&self, from: Micros, to: Micros) -> bool {
-        let near = from.saturating_sub(NEAR)..=to;
-        self.kills.iter().any(|at| near.contains(at))
+    fn excuses_request(&self, request: &Request, excuses: &mut Excuses) -> bool {
+        // A cluster serves again within `RESUME`, so a later failure has another cause.
+        let kills = recent(Kind::RequestAfterKill, &self.kills, request.begin);
+        let kills = kills.filter(|kill| request.end <= kill.began + RESUME);
+        excuses.charge(kills, request.end.min(request.begin + HUNG))
     }
+
+    fn excuses_incident(&self, incident: &Incident, excuses: &mut Excuses) -> bool {
+        let Some(began) = incident.began else {
+            return false;
+        };
+        let is_of = |kinds: &[&str]| kinds.contains(&incident.kind.as_str());
+        let kills = recent(Kind::IncidentAfterKill, &self.kills, began).filter(|_| is_of(OF_KILL));
+        let stops =
+            recent(Kind::IncidentAfterStop, &self.outages, began).filter(|_| is_of(OF_STOP));
+        let at = (began + BACKDATED).min(incident.ended.unwrap_or(Micros::MAX));
+        excuses.charge(kills.chain(stops), at)
+    }
+}
+
+/// Returns the faults whose effects may last until the moment `at`.
+fn recent(kind: Kind, faults: &[(usize, Micros)], at: Micros) -> impl Iterator<Item = Excuse> {
+    let all = (faults.iter()).map(move |&(node, began)| Excuse { kind, began, node });
+    all.filter(move |fault| at <= fault.began + NEAR)
+}
+
+/// Returns the failed requests and the incidents for which no fault accounts.
+pub(super) fn unexcused(evidence: &Evidence, run: &Sleeps, excuses: &mut Excuses) -> Vec<Anomaly> {
+    let mut all = Vec::new();
+    for request in &run.requests {
+        if request.error.is_some() && !run.excuses_request(request, excuses) {
+            all.push(anomaly("served", "", request.to_string()));
+        }
+    }
+    for incident in evidence.incidents.iter().flat_map(|record| &record.all) {
+        if !run.excuses_incident(incident, excuses) {
+            let (kind, title, at) = (&incident.kind, &incident.title, incident.began);
+            all.push(anomaly("quiet", "", format!("{kind} at {at:?}: {title}")));
+        }
+    }
+    all
 }
 
 impl fmt::Display for Sleeps {
@@ -149,14 +192,11 @@ impl fmt::Display for Sleeps {
 /// Checks a run with sleeps.
 #[must_use]
 pub fn sleeps(evidence: &Evidence, run: &Sleeps) -> Vec<Anomaly> {
-    let mut all = Vec::new();
+    let mut all = unexcused(evidence, run, &mut Excuses::default());
     let mut say = |guarantee, text: String| all.push(anomaly(guarantee, "", text));
     let finals = evidence.finals.keys();
     let held = Vec::from_iter(finals.flat_map(|db| durable::held(evidence, db)));
     for request in &run.requests {
-        if request.error.is_some() && !run.has_kill(request.begin, request.end) {
-            say("served", request.to_string());
-        }
         if let Some(id) = (request.shows).filter(|id| held.iter().any(|ids| !ids.contains(id))) {
             say("shown", format!("row {id} is lost, and was in {request}"));
         }
@@ -176,15 +216,6 @@ pub fn sleeps(evidence: &Evidence, run: &Sleeps) -> Vec<Anomaly> {
     for mismatch in &run.mismatches {
         say("deploys", mismatch.clone());
     }
-    for incident in evidence.incidents.iter().flat_map(|it| &it.all) {
-        let is_outage = |at: Micros| run.outages.iter().any(|it| it.abs_diff(at) < NEAR);
-        if !(incident.began).is_some_and(|at| {
-            run.has_kill(at, incident.ended.unwrap_or(at + NEAR)) || is_outage(at)
-        }) {
-            let (kind, title, at) = (&incident.kind, &incident.title, incident.began);
-            say("quiet", format!("{kind} at {at:?}: {title}"));
-        }
-    }
     if evidence.incidents.is_none() {
         say("quiet", "a node does not list its incidents".to_owned());
     }
@@ -197,8 +228,8 @@ pub fn sleeps(evidence: &Evidence, run: &Sleeps) -> Vec<Anomaly> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::checker::Incidents;
     use crate::checker::tests::{evidence, holding};
-    use crate::checker::{Incident, Incidents};
 
     /// Row 7 is written, node 0 starts, and the row is read.
     fn violated(change: fn(&mut Sleeps, &mut Incidents)) -> Vec<&'static str> {
@@ -218,7 +249,7 @@ mod tests {
             starts: vec![(0, 2 * NEAR)],
             cluster_ids: ["a".to_owned()].into(),
             migrations: [(2, 1)].into(),
-            kills: vec![NEAR],
+            kills: vec![(1, NEAR)],
             ..Sleeps::default()
         };
         let mut evidence = evidence(Vec::new(), vec![holding(&[7])]);
@@ -228,6 +259,7 @@ mod tests {
 
     fn incident(at: Micros) -> Incident {
         Incident {
+            kind: "failover".to_owned(),
             began: Some(at),
             ..Incident::default()
         }
@@ -254,12 +286,75 @@ mod tests {
         assert_eq!(violated(|_, it| it.all.push(incident(3 * NEAR))), ["quiet"]);
     }
 
+    const SECOND: Micros = 1_000_000;
+
+    /// Returns how many anomalies remain beside a kill at the second 100 and a stop at 200.
+    fn unexcused_count(requests: Vec<Request>, all: Vec<Incident>) -> usize {
+        let run = Sleeps {
+            requests,
+            kills: vec![(1, 100 * SECOND)],
+            outages: vec![(0, 200 * SECOND)],
+            ..Sleeps::default()
+        };
+        let mut evidence = evidence(Vec::new(), Vec::new());
+        evidence.incidents.insert(Incidents::default()).all = all;
+        unexcused(&evidence, &run, &mut Excuses::default()).len()
+    }
+
+    fn failed(begin: Micros, end: Micros) -> Request {
+        Request {
+            begin: begin * SECOND,
+            end: end * SECOND,
+            error: Some("502".to_owned()),
+            ..Request::default()
+        }
+    }
+
     #[test]
-    fn a_kill_excuses_a_failure_and_an_incident_near_it() {
-        assert_eq!(
-            violated(|run, _| run.requests[0].error = Some("502".into())),
-            [PROOF]
-        );
-        assert!(violated(|_, it| it.all.push(incident(NEAR + 1))).is_empty());
+    fn a_kill_excuses_no_request_that_had_failed_or_hung_before_it() {
+        for (begin, end, is_excused) in [
+            (99, 101, true),
+            (105, 115, true),
+            (98, 99, false),
+            (89, 101, false),
+            (99, 131, false),
+            (106, 107, false),
+            (200, 201, false),
+        ] {
+            let count = unexcused_count(vec![failed(begin, end)], Vec::new());
+            assert_eq!(count == 0, is_excused, "{begin} {end}");
+        }
+    }
+
+    #[test]
+    fn a_later_kill_or_stop_excuses_no_incident_and_neither_excuses_each_kind() {
+        for (kind, began, ended, is_excused) in [
+            ("failover", 99, Some(102), true),
+            ("deploy", 105, None, true),
+            ("failover", 96, Some(150), false),
+            ("failover", 96, None, false),
+            ("failover", 98, Some(99), false),
+            ("failover", 106, None, false),
+            ("ill-node", 101, None, false),
+            ("lost-majority", 201, Some(209), true),
+            ("lost-majority", 196, Some(209), false),
+            ("lost-majority", 198, Some(199), false),
+            ("divergence", 201, None, false),
+        ] {
+            let incident = Incident {
+                kind: kind.to_owned(),
+                ended: ended.map(|second: Micros| second * SECOND),
+                ..incident(began * SECOND)
+            };
+            let count = unexcused_count(Vec::new(), vec![incident]);
+            assert_eq!(count == 0, is_excused, "{kind} {began} {ended:?}");
+        }
+    }
+
+    #[test]
+    fn one_kill_excuses_no_flood_of_failures() {
+        assert_eq!(unexcused_count(vec![failed(99, 101); 13], Vec::new()), 1);
+        let incidents = vec![incident(100 * SECOND); OF_KILL.len() + 1];
+        assert_eq!(unexcused_count(Vec::new(), incidents), 1);
     }
 }

@@ -22,8 +22,6 @@ pub(crate) struct Injected {
     pub(crate) clones: Vec<(usize, Micros, Micros)>,
     /// When most volumes were restored.
     pub(crate) lost_majority: Option<Micros>,
-    /// When the last node got the version under test, in an upgrade from 0.5.
-    pub(crate) upgraded: Micros,
     /// Times inside a move in which a majority was well.
     pub(crate) windows: Vec<Window>,
     /// Each fault, and from when to when it held.

@@ -60,20 +60,17 @@ pub(super) fn init(settings: &Settings) -> Result<()> {
 
 fn edit(path: &Path, settings: &Settings) -> Result<()> {
     let mut text = fs::read_to_string(path)?;
-    // An older version does not write these keys.
-    let layout = ["  layout: near", "  home: \"${PRIMARY_REGION}\""].into_iter();
-    let layout = layout.filter(|_| !settings.options.begins_with_other);
-    for line in layout.chain([
+    for line in [
+        "  layout: near",
+        "  home: \"${PRIMARY_REGION}\"",
         "fuse:\n",
         "lease:\n",
         "durability: gated",
         match settings.workload.is_primary_only() {
-            true if settings.options.begins_with_other => "    if-primary: true",
             true => "  cache: true",
-            false if settings.options.begins_with_other => "write-forwarding: sqlite",
             false => "write-forwarding: sqlite-preload",
         },
-    ]) {
+    ] {
         let has_line = text.contains(&format!("\n{line}"));
         ensure!(has_line, "the litefs.yml of `init` lacks {line:?}");
     }

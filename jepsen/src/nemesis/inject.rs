@@ -301,7 +301,6 @@ fn in_operations(
             dice.shuffle(&mut order);
             for index in order {
                 let runs_other = &mut cluster.nodes[index].runs_other;
-                let is_upgrade = fault.name == "upgrade" && *runs_other;
                 match fault.name {
                     "versions" => *runs_other ^= true,
                     "upgrade" => *runs_other = false,
@@ -315,9 +314,6 @@ fn in_operations(
                     }
                     Ok(_) => {}
                     Err(error) => cluster.troubles.push(format!("{error:#}")),
-                }
-                if is_upgrade && other_is_0_5(cluster)? {
-                    cluster.injected.upgraded = now();
                 }
                 cluster.start_node(index)?;
                 if !cluster.settled(fault.name)? {
@@ -395,13 +391,4 @@ fn handoffs(cluster: &mut Cluster, dice: &mut Dice) -> Result<(String, bool)> {
     let last = refused.last().map(String::as_str).unwrap_or_default();
     let said = format!("{done} done, {} refused {last}", refused.len());
     Ok((said, done > 0))
-}
-
-/// Returns whether `--other` is the release whose faults `checker::site` excuses.
-fn other_is_0_5(cluster: &Cluster) -> Result<bool> {
-    let Some(other) = &cluster.settings.daemon.other else {
-        return Ok(false);
-    };
-    let printed = std::process::Command::new(other).arg("version").output()?;
-    Ok(printed.stdout.starts_with(b"litefs 0.5."))
 }

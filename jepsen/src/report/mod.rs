@@ -82,6 +82,7 @@ impl Report<'_> {
         for anomaly in self.anomalies {
             page += &self.anomaly(anomaly);
         }
+        page += &self.excuses();
         page += "<h2>Diary</h2><table><tr><th>second<th>what</tr>";
         for (at, what) in self.diary {
             let _ = write!(
@@ -92,6 +93,20 @@ impl Report<'_> {
             );
         }
         page + "</table></html>\n"
+    }
+
+    /// Lists the faults that account for failed requests and incidents.
+    fn excuses(&self) -> String {
+        let excuses = checker::excuses(self.evidence);
+        let mut text = format!("<h2>Excuses</h2><p>The checkers excused {excuses}.</p><table>");
+        for (checker::Excuse { kind, began, node }, count) in excuses.iter() {
+            let second = self.seconds(began);
+            let _ = write!(
+                text,
+                "<tr><td class=n>{second}<td>n{node}<td>{count} {kind}</tr>"
+            );
+        }
+        text + "</table>"
     }
 
     /// What clients of the proxy were promised, and got.

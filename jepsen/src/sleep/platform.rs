@@ -53,7 +53,7 @@ impl Platform<'_> {
 
     pub(super) fn kill(&mut self, host: usize) -> Result<()> {
         self.cluster.note(format!("n{host} is killed"));
-        self.record.kills.push(now());
+        self.record.kills.push((host, now()));
         self.cluster.nodes[host].kill();
         self.start(host)
     }
@@ -119,7 +119,7 @@ impl Platform<'_> {
             self.front.state().cordoned = Some(host);
             self.pause(CORDON)?;
             if self.machine_count() == 2 {
-                self.record.outages.push(now());
+                self.record.outages.push((host, now()));
             }
         }
         (self.cluster).note(format!("n{host} gets release {}", release.no));

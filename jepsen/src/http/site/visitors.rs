@@ -153,7 +153,6 @@ impl Visitors {
             payments,
             is_primary_only: cluster.settings.workload.is_primary_only(),
             replica_write_count: outside::replica_write_count(&outside_dir(dir))?,
-            upgraded: cluster.injected.upgraded,
             deploys: Deploys {
                 rollouts: cluster.injected.rollouts.clone(),
                 mismatches: releases::mismatches(&outside_dir(dir))?,
