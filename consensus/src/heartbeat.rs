@@ -27,7 +27,7 @@ use tokio::sync::mpsc;
 use crate::cluster::Cluster;
 use crate::member::NodeId;
 use crate::raft::{RaftInstant, TypeConfig, Vote};
-use crate::timing::{DEFAULT_LEASE, Timing};
+use crate::timing::{DEFAULT_LEASE, Timing, needed_lease};
 use crate::wire::{Answer, AppendResponse, Rpc};
 
 /// The heartbeats that a leader sends after it has noticed the end of its lease. Followers that
@@ -82,6 +82,9 @@ impl Cluster {
                 Some(()) = calls.next() => self.note_renewal(&mut renewed_at, interval.max(waited)),
                 () = TypeConfig::sleep_until(due) => {
                     let timing = inner.distances.timing();
+                    // Only the distance counts. A stall's lease would delay this node's next start.
+                    let for_distance = needed_lease(inner.distances.far(), Duration::ZERO);
+                    inner.promise.prepare(for_distance.min(timing.lease));
                     unanswered = match inner.leases.is_backed(&inner.metrics.borrow_watched()) {
                         true => Duration::ZERO,
                         false => unanswered + interval.min(timing.heartbeat),

@@ -6,7 +6,8 @@
 //! INV-LEASE-2: a promise is kept in memory, and is never longer than the file `promise` says. A
 //! node that starts acts as if it had made that promise just before it died. A longer promise is
 //! made only once the file has it, and the file gets a shorter one only when the longer has ended.
-//! No heartbeat waits for the file: it gets the shorter lease meanwhile.
+//! No heartbeat waits for the file: it gets the shorter lease meanwhile. That lease is too short
+//! between far voters, so a leader prepares its own file for its successor.
 //!
 //! Votes that a leader itself asked for by a transfer are exempt: that leader has given up its
 //! lease.
@@ -134,6 +135,14 @@ impl Promise {
             self.store(&mut state, asked.lease);
         }
         timing.lease
+    }
+
+    /// Lets the file allow a lease before any node asks for it. It promises nothing.
+    pub(crate) fn prepare(self: &Arc<Self>, lease: Duration) {
+        let mut state = self.state.lock();
+        if lease > state.longest {
+            self.store(&mut state, lease);
+        }
     }
 
     /// Begins to write another lease to the file, unless a write is under way.

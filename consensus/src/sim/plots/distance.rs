@@ -313,8 +313,13 @@ fn a_configured_lease_counts_and_the_needed_one_is_named() {
 
 /// Restarts two far voters. Returns whether the winner keeps its lease from the time that its
 /// takeover ends, a round trip after the vote.
-fn keeps_lease_after_a_wake(seed: u64, sync_ms: u64, has_founder_followed: bool) -> bool {
-    across(&[Iad, Sin], None, seed, |mut world| async move {
+fn keeps_lease_after_a_wake(
+    founder: Region,
+    seed: u64,
+    sync_ms: u64,
+    has_founder_followed: bool,
+) -> bool {
+    across(&[founder, Sin], None, seed, |mut world| async move {
         if has_founder_followed {
             let handed = world.on(1, |c| async move { c.transfer(2).await });
             handed.await.unwrap();
@@ -334,12 +339,17 @@ fn keeps_lease_after_a_wake(seed: u64, sync_ms: u64, has_founder_followed: bool)
     })
 }
 
-/// A founder that has only led grants the default lease until its disk has a longer promise.
 #[test]
-fn the_first_lease_after_a_wake_lasts_unless_the_founder_has_a_slow_disk() {
-    for seed in 0..30 {
-        assert!(keeps_lease_after_a_wake(seed, 150, false), "{seed}");
-        assert!(keeps_lease_after_a_wake(seed, 300, true), "{seed}");
+fn the_first_lease_after_a_wake_lasts_between_far_voters_with_slow_disks() {
+    for (founder, sync_ms, has_followed) in [
+        (Iad, 150, false),
+        (Iad, 300, false),
+        (Iad, 300, true),
+        (Gru, 50, false),
+    ] {
+        for seed in 0..30 {
+            let is_kept = keeps_lease_after_a_wake(founder, seed, sync_ms, has_followed);
+            assert!(is_kept, "{founder:?} {sync_ms} {has_followed} {seed}");
+        }
     }
-    assert!(!(0..30).all(|seed| keeps_lease_after_a_wake(seed, 300, false)));
 }
