@@ -109,7 +109,7 @@ fn open(node: NodeContext) -> Result<Db> {
 /// Opens a database that SQLite writes in the backing directory, as it does with passthrough.
 fn open_primary(root: &Path) -> Result<(Db, Connection)> {
     let node = node_in(root)?;
-    node.role.kind.set(litefs::db::RoleKind::Primary);
+    node.role.view.publish(litefs::db::RoleState::primary(0));
     node.mount.passthrough.store(true, Ordering::Release);
     let path = node.dirs.files.join(NAME);
     Connection::open(&path)?.execute_batch(

@@ -70,11 +70,11 @@ MANY_METHODS = {
     (Path("litefs/formats/txlog/src"), "Log"): 65,
     (Path("litefs/storage/mount/src"), "LiteVolume"): 64,
 }
-# `protocol::role` owns the role, and `cluster::role` publishes it. So does a node's start.
+# `protocol::role` owns the role, and `cluster::role` publishes it. So do a start and a benchmark.
 ROLE_PARTS = re.compile(
     r"role\.(kind|epoch|is_draining|has_doubts)|stops_lending|roles\.changing|\bview\)?\.publish\("
 )
-ROLE_OWNERS = re.compile(r"/role/|role_view|/phases/opened\.rs")
+ROLE_OWNERS = re.compile(r"/role/|role_view|/phases/opened\.rs|^benches/")
 
 STRUCT = re.compile(rf"({ATTRIBUTES}){VISIBILITY}\bstruct\s+(\w+)")
 OWNER = re.compile(rf"^ *{VISIBILITY}(?:unsafe )?(impl|trait)\b([^{{]*)\{{", re.MULTILINE)
