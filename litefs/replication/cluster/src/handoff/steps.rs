@@ -154,7 +154,7 @@ impl Run {
                     && applied.is_some_and(|applied| {
                         // The node shows the last commit once `Decided` arrives. This does not wait
                         // a round trip to hear so: without `Decided`, the node asks a majority
-                        // ithandoff. A gated commit has no `Decided`.
+                        // itself. A gated commit has no `Decided`.
                         let is_decided = db.gate().is_on() || began.elapsed() >= DECIDED;
                         has_all(&applied) || applied.durable == end && is_decided
                     })

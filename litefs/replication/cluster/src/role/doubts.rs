@@ -10,7 +10,7 @@ use litefs_base::complaint::is_news;
 use litefs_base::{chain, parallel};
 use litefs_db::{CommitWait, Db, DbError};
 use litefs_protocol::doubts;
-use litefs_protocol::role::{Event, Standing, Turn};
+use litefs_protocol::role::{Event, Turn};
 use litefs_protocol::timing::GUARD_GRACE;
 
 impl Roles {
@@ -28,9 +28,9 @@ impl Roles {
         if !self.open_confirmed(turn.epoch, quorum) {
             return self.tell(Event::Doubt);
         }
-        let was_settling = self.node.role.now().standing() == Some(Standing::Settling);
+        let was_known = self.node.is_known_as_primary();
         self.tell(Event::Settled(turn));
-        if was_settling && self.node.role.now().announced_epoch() == Some(turn.epoch) {
+        if !was_known && self.node.role.now().announced_epoch() == Some(turn.epoch) {
             self.make_known(turn.epoch);
             self.ports.ready.send_replace(true);
         }
