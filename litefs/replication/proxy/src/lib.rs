@@ -37,6 +37,7 @@ mod grpc;
 mod handle;
 mod headers;
 mod health;
+mod held_writes;
 mod hold;
 mod hops;
 mod hosts;

@@ -14,11 +14,11 @@ use hyper::http::uri::{Authority, PathAndQuery};
 use hyper::{HeaderMap, Request, Response};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
-use tokio::sync::{Semaphore, oneshot};
 use tokio::time::Instant;
 use tower_service::Service as _;
 
 use super::body::AttemptBody;
+use super::held_writes::HeldWrites;
 use super::links::{self, CONNECT, Link, SendError};
 use litefs_net::idle::{self, Detachable, Recording, Unanswered, WeakDetachable};
 use litefs_net::memory_budget::{Claim, Limited, LimitedConnector, MemoryBudget, Use};
@@ -33,10 +33,6 @@ const KEPT_BUFFERS_LEN: usize = 1 << 20;
 pub(super) const MAX_HEADERS: usize = 200;
 /// How often a request whose connection is slow to open looks for an idle one.
 const LOOK: Duration = Duration::from_millis(10);
-
-/// So many of the writes that a deploy has held run at once. Each has its place this long at most.
-const PLACE_COUNT: usize = 4;
-const PLACE: Duration = Duration::from_millis(250);
 
 /// The sending end of a connection.
 struct Sender {
@@ -70,7 +66,7 @@ pub(super) struct Program {
     grpc: Link,
     /// A leaf lock.
     kept: Arc<Mutex<Kept>>,
-    places: Arc<Semaphore>,
+    pub(super) held_writes: HeldWrites,
     /// The connections for clients of other machines.
     for_strangers: Option<Box<Program>>,
 }
@@ -106,20 +102,9 @@ impl Program {
             plain: connector.with_growing_buffer(),
             endless,
             kept: Arc::default(),
-            places: Arc::new(Semaphore::new(PLACE_COUNT)),
+            held_writes: HeldWrites::new(litefs_base::cpu_quota::expected_stall()),
             for_strangers: None,
         }
-    }
-
-    /// Waits for a place, which ends when the result is dropped. A hundred writes at once would
-    /// fight for SQLite's lock until their busy timeouts, and starve a small machine's lease.
-    pub(super) async fn queue(&self) -> oneshot::Sender<()> {
-        let (place, (end, ended)) = (
-            self.places.clone().acquire_owned().await,
-            oneshot::channel(),
-        );
-        tokio::spawn(async move { drop((tokio::time::timeout(PLACE, ended).await, place)) });
-        end
     }
 
     /// Sends a request. Only that of gRPC has an authority in its address.

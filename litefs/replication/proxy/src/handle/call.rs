@@ -109,7 +109,7 @@ impl Call {
             inbound.kept.databases = Some(turn.await);
         }
         let was_held = class == Class::Write && node.health.deploy_age() < 2 * TAKEOVER;
-        let place = OptionFuture::from(was_held.then(|| proxy.program.queue())).await;
+        let place = OptionFuture::from(was_held.then(|| proxy.program.held_writes.place())).await;
         let watch = Watch {
             before,
             primary,
