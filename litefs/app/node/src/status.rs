@@ -311,6 +311,9 @@ impl Desk {
     /// Returns a problem that only this node can tell of.
     pub(crate) async fn own_problem(&self) -> Option<String> {
         let find = |status: &Status| doctor::problems::first_of_node(status, &self.me.id);
+        if self.diverged.summary().is_none() {
+            return Some("it cannot tell yet whether it keeps diverged transactions".to_owned());
+        }
         let own = self.own_status(Detail::Databases, None);
         find(&put_together(own, Vec::new(), clock::wall_ms()))?;
         // A file outside the mount is no problem if all nodes have written it alike.

@@ -140,9 +140,11 @@ impl Trial {
         // A database that was just copied into the mount.
         self.site.roles.watcher.take_in(&self.site.ports().store);
         let deploy = self.parts.undoer.deploy();
-        let has_same_pages = |id| self.parts.prover.shows(id, Proof::is_unchanged);
+        // Without a proof the answer is yes, so the question is whether a page has changed.
+        let has_new_pages =
+            |id| (self.parts.prover).shows(id, |proof, now| !proof.is_unchanged(now));
         !self.state.lock().has_changed_files
-            && deploy.is_some_and(|id| has_same_pages(id).unwrap_or(false))
+            && deploy.is_some_and(|id| !has_new_pages(id).unwrap_or(true))
     }
 
     /// Learns that an entry starts, so the one before it has succeeded.
