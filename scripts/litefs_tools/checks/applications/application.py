@@ -75,6 +75,10 @@ class Application(ABC):
     def create(self, project: Path) -> None:
         """Fills the project's directory. Each run gets a copy of it."""
 
+    def env(self) -> dict[str, str]:
+        """Returns the variables of the shell in which the user runs `litefs dev`."""
+        return {}
+
     def open(self, browser: Browser) -> None:  # noqa: B027
         """Does what the owner does once on a new site."""
 

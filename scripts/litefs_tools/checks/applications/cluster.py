@@ -96,8 +96,9 @@ def running(
         flags += [] if "--if-primary" in lines else ["--runs-on", "all"]
         flags += [] if setup.has_passthrough else ["--set", 'fuse.passthrough="off"']
         command = [*user, str(litefs), "dev", *flags, "--", "./start"]
+        env = application.env()
         try:
-            with running_dev(command, logs / "dev.log", top / "cluster", project) as dev:
+            with running_dev(command, logs / "dev.log", top / "cluster", project, env) as dev:
                 yield dev
         finally:
             for file in top.glob("cluster/.nodes/*/log"):

@@ -1,5 +1,6 @@
 """Wagtail's project template on Gunicorn. Its editor and its search write in GETs."""
 
+import os
 from pathlib import Path
 
 from litefs_tools.harness.install import pip, run
@@ -31,6 +32,7 @@ WAGTAIL_GRAVATAR_PROVIDER_URL = None
 
 class Wagtail(Application):
     language, version = "Python", "8.0.1"
+    lines = ("--files media",)
 
     def install(self) -> None:
         self.bin = pip("wagtail", f"wagtail=={self.version}", "django==5.2.19", GUNICORN)
@@ -53,6 +55,10 @@ class Wagtail(Application):
             exec {self.bin}/gunicorn --no-control-socket --bind 127.0.0.1:$PORT cms.wsgi
             """,
         )
+
+    def env(self) -> dict[str, str]:
+        """Activates the virtual environment, because `litefs dev` runs Django's migration."""
+        return {"PATH": f"{self.bin}:{os.environ['PATH']}"}
 
     def log_in(self, browser: Browser) -> None:
         fields = {"username": browser.user, "password": PASSWORD}
