@@ -67,7 +67,8 @@ pub const CONFIG: Target = Target {
     check: check_config,
     seeds: || {
         let short = include_str!("../seeds/config.yml");
-        let utf16 = short.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let marked = format!("\u{feff}{short}");
+        let utf16 = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
         vec![
             include_str!("../../../docs/reference/litefs.example.yml").into(),
             short.into(),
