@@ -663,9 +663,11 @@ impl Endpoints {
             let what = "this node has a new address, and may run on a copy of a volume";
             return Err(NodeError::conflict(what, "see its log"));
         }
-        let view = self.cluster.view();
-        let id = election.node_id();
-        if !view.is_member(id) || !election.is_candidate() {
+        // A new node is ready a moment before it has its seat.
+        let is_member = || self.cluster.view().is_member(election.node_id());
+        let wait = Wait::on([&self.node.hooks.role_changed]).within(PROMOTE);
+        let _ = wait.until(|| is_member() || !election.awaits_vote()).await;
+        if !is_member() || !election.is_candidate() {
             let remedy = match self.election.is_candidate() {
                 true => "a node becomes a voter once it has caught up; see `litefs status`",
                 false => "it has `lease.candidate: false`; promote a candidate",
