@@ -1,5 +1,6 @@
 //! Performs the steps of `protocol::fence` on a simulated node.
 
+use super::mutants::{Mutant, is_on};
 use super::plots::Moment;
 use super::role::Then;
 use super::world::{Id, MS, Message, Thread, What, World, us};
@@ -92,7 +93,8 @@ impl World {
     pub(crate) fn fence_step_done(&mut self, id: Id, answering: Answering) {
         let (fence, seen) = (answering.fence, || self.nodes[&id].disk.seen);
         let state = self.nodes[&id].process.role;
-        let is_demoting = state.role() == role::Role::Demoting { was_primary: true };
+        let is_demoting = state.role() == role::Role::Demoting { was_primary: true }
+            && !is_on(Mutant::ReportsWhileDemoting);
         let own = (state.primary_epoch()).or(is_demoting.then_some(state.turn().epoch));
         match answering.step.next(fence.epoch, seen, own) {
             Some(step) => self.fence_step(id, Answering { step, ..answering }),

@@ -142,6 +142,9 @@ litefs_mutation::mutants! {
     CopiedFilesWin,
     /// A winner takes transactions that their source has committed after its report.
     TakesUnreported,
+    /// A fenced node reports before it has tried to close its databases. That breaks no rule, but
+    /// its programs then commit after the report more often.
+    ReportsWhileDemoting,
     /// A primary takes the commit of an earlier loan during a later one.
     AnyLoanCommits,
     /// A borrower counts the time of its loan from the primary's response.

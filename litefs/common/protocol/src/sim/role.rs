@@ -325,7 +325,7 @@ impl World {
     /// Programs write again in an epoch that was not given away after all. The databases open one
     /// by one, so that any fault can come between them.
     fn take_back(&mut self, id: Id, ticket: Ticket) {
-        if std::mem::replace(&mut self.process(id).reopening, Some(ticket)) == Some(ticket) {
+        if self.process(id).reopening.replace(ticket) == Some(ticket) {
             return;
         }
         let names: Vec<DbName> = self.nodes[&id].disk.dbs.keys().cloned().collect();

@@ -268,16 +268,23 @@ fn no_row_overtakes_its_file() {
             panic!("{}", explain(&failure));
         }
     }
-    for (seed, mutant) in [
+    for (seed, mutant, others) in [
         // A winner fetches a snapshot of the files, and in its next attempt rows from another node.
-        (24_040_601_381, Mutant::CopiedFilesWin),
+        (24_040_601_381, Mutant::CopiedFilesWin, &[][..]),
         // A former primary commits a file and its row after its report.
-        (24_115_944_021, Mutant::TakesUnreported),
+        (
+            24_115_944_021,
+            Mutant::TakesUnreported,
+            &[Mutant::ReportsWhileDemoting],
+        ),
     ] {
-        if let Err(failure) = run_seeds(seed, 1, &[]) {
-            panic!("{}", explain(&failure));
+        for mutants in [&[], others] {
+            if let Err(failure) = run_seeds(seed, 1, mutants) {
+                panic!("{}", explain(&failure));
+            }
         }
-        assert!(run_seeds(seed, 1, &[mutant]).is_err(), "{mutant:?}");
+        let mutants = [others, &[mutant]].concat();
+        assert!(run_seeds(seed, 1, &mutants).is_err(), "{mutant:?}");
     }
     for mutant in [Mutant::RowsOvertake, Mutant::FilesFetchedWithRows] {
         let found = run_seeds(FIRST_FILES_SEED, 50, &[mutant]).err();
