@@ -1,8 +1,8 @@
 //! Performs the actions of a takeover on a node. `protocol::takeover` decides them, and their
 //! order.
 //!
-//! An attempt runs on a blocking thread, because it waits for the disk and keeps its
-//! `Promotion` from `Accept` to `Open`. Requests to other nodes are tasks. All results come through one queue.
+//! An attempt runs on a blocking thread, because it waits for the disk and keeps its `Promotion`
+//! from `Accept` to `Open`. Requests to other nodes are tasks. All results come through one queue.
 
 use std::collections::HashMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -8,9 +8,9 @@
 //!             └─no───────────────────────────┴▶ primary's node ─▶ its program
 //! ```
 //!
-//! `routing` says which reads are local. `driver` has the one loop of a request, and `steps` decides
-//! each step of it. `current` has the waits of a read, `call` asks this node's program, and `relay`
-//! asks another node. `issue` makes the token.
+//! `routing` says which reads are local. `driver` has the one loop of a request, and `steps`
+//! decides each step of it. `current` has the waits of a read, `call` asks this node's program, and
+//! `relay` asks another node. `issue` makes the token.
 //!
 //! Invariants:
 //! - INV-PROXY-1: a request that may change something reaches a program at most once. The proxy

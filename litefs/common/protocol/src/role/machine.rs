@@ -60,14 +60,14 @@ pub enum Event {
     Transferred { epoch: u64, is_done: bool },
 }
 
-/// What a handoff must respect.
+/// The kind of a handoff, by the work that may refuse it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Request {
-    /// Nothing: the node stops, is ill, or is being removed.
+    /// No work refuses it: the node stops, is ill, or is being removed.
     Forced,
-    /// The commands that hold the role.
+    /// A command that holds the role refuses it.
     UnlessHeld,
-    /// Those, and the loans: nobody has asked for this move.
+    /// Such a command refuses it, and so does a loan. Nobody has asked for this move.
     UnlessBusy,
 }
 

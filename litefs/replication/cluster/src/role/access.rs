@@ -1,7 +1,7 @@
 //! Grants and revokes the right to write: for a turn, for a handoff, and by permit.
 //!
-//! The role may end at any moment, also while a thread here grants writes. The revocation then waits
-//! for that thread, and takes back what it has granted.
+//! The role may end at any moment, also while a thread here grants writes. The revocation then
+//! waits for that thread, and takes back what it has granted.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -268,8 +268,8 @@ impl Roles {
         (self.loans.get()).is_some_and(|loans| loans.is_lent(db.name()))
     }
 
-    /// Waits at most `patience` until no database is lent, and returns whether that is so. The caller
-    /// has made sure that no new loan begins. Blocks.
+    /// Waits at most `patience` until no database is lent, and returns whether that is so. The
+    /// caller has made sure that no new loan begins. Blocks.
     pub fn await_loans(&self, patience: Duration) -> bool {
         self.loans.get().is_none_or(|loans| {
             // Wait for a loan that is beginning, to ask it back too.

@@ -28,7 +28,7 @@ const UNKNOWN: Duration = Duration::from_millis(200);
 /// would cost the request another round trip.
 pub(super) const TAKEOVER: Duration = Duration::from_secs(2);
 
-/// What the caller wants for a request.
+/// The way in which the caller wants a request served.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Goal {
     /// This node's program responds, without a token. The primary may stand in for a safe request.
