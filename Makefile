@@ -59,7 +59,8 @@ install: setup
 	RUSTFLAGS='$(STATIC)' cargo install --locked --target host-tuple --path litefs
 	@echo "litefs is in $${CARGO_INSTALL_ROOT:-$${CARGO_HOME:-$$HOME/.cargo}}/bin. Try: litefs dev"
 
-demo: setup $(APPS)/python
+demo e2e-board: PACKAGES += $(if $(shell command -v npm),,npm)
+demo: setup $(APPS)/python $(APPS)/board
 	@[ -x target/demo/litefs ] || echo "The first build takes 4 to 12 minutes of CPU time, depending on the processor."
 	cargo build --profile demo -p litefs
 	@scripts/demo
@@ -84,11 +85,11 @@ smoke: setup $(NEXTEST)
 
 test-rest nightly: PACKAGES += valgrind jq
 test-rest nightly: setup
-	@$(MAKE) -s -j4 tools $(NEXTEST) $(LINTERS) $(WEB_LINTERS) $(PLAYWRIGHT) $(STORES) sqlite-release sqlite-source
+	@$(MAKE) -s -j4 tools $(NEXTEST) $(LINTERS) $(WEB_LINTERS) $(APPS)/board $(PLAYWRIGHT) $(STORES) sqlite-release sqlite-source
 	@$(TEST) $(if $(filter nightly,$@),--nightly,--rest)
 
 test-rest nightly lint: PACKAGES += shellcheck libdqlite-dev $(if $(shell command -v npm),,npm)
-lint: setup $(LINTERS) $(WEB_LINTERS)
+lint: setup $(LINTERS) $(WEB_LINTERS) $(APPS)/board
 	@scripts/lint
 
 check: $(if $(C),setup,lint) $(NEXTEST)
@@ -178,7 +179,7 @@ e2e-backup: setup $(LITESTREAM) $(STORES)
 	@scripts/check-backup $(BIN)/litefs all
 
 test-rest nightly e2e-board e2e-dashboard: PACKAGES += chromium iproute2
-e2e-board: setup $(PLAYWRIGHT) $(APPS)/python
+e2e-board: setup $(PLAYWRIGHT) $(APPS)/python $(APPS)/board
 	$(BUILD) -p litefs
 	@target/tools/browser/bin/python scripts/check-board $(BIN)/litefs
 
@@ -302,14 +303,18 @@ python-tools: setup $(LITESTREAM)
 tools: python-tools
 	@$(MAKE) -s $(APPS)/node || echo "cannot install the npm packages of examples/apps, which need Node.js 26; their tests will be skipped"
 
-$(APPS)/python: examples/apps/chat/requirements.txt examples/apps/django/requirements.txt
+$(APPS)/python: examples/apps/board/requirements.txt examples/apps/chat/requirements.txt examples/apps/django/requirements.txt
 	@rm -rf $@ && python3 -m venv $@ && $@/bin/pip -q install $(^:%=-r %) || { rm -rf $@; exit 1; }
 
 $(APPS)/node: examples/apps/node/package.json
 	@rm -rf $@ && mkdir -p $@ && cp $^ $@ && npm install --silent --engine-strict --no-package-lock --prefix $@ || { rm -rf $@; exit 1; }
 
-# mypy reads the types of aiohttp, which the chat example and the test clients use.
-$(LINTERS): scripts/lint-requirements.txt examples/apps/chat/requirements.txt | setup
+# Only browsers run these packages, so Debian's npm is new enough.
+$(APPS)/board: examples/apps/board/package.json | setup
+	@rm -rf $@ && mkdir -p $@ && cp $^ $@ && npm install --loglevel=error --ignore-scripts --no-package-lock --prefix $@ >/dev/null || { rm -rf $@; exit 1; }
+
+# mypy reads the types of aiohttp and pycrdt, which the examples and the test clients use.
+$(LINTERS): scripts/lint-requirements.txt examples/apps/board/requirements.txt examples/apps/chat/requirements.txt | setup
 	@rm -rf $(@D) && python3 -m venv $(@D) && $(@D)/bin/pip -q install $(^:%=-r %) && touch $@
 
 $(WEB_LINTERS): litefs/dashboard/package.json

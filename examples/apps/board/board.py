@@ -1,9 +1,11 @@
 """A shared board with presence. A copy of this program runs in each region.
 
-A browser writes with PUT and DELETE, which the proxy of litefs sends to the primary. Each copy
+A browser writes with PUT and DELETE, which the proxy of litefs sends to the primary. There, one
+transaction merges the edit into the card's row, so no copy keeps a document in memory. Each copy
 learns from its own node which rows changed, reads them, and sends them to its browsers.
 
-usage: litefs dev --runs-on all -- python3 board.py
+usage: pip install -r requirements.txt && npm install
+       litefs dev --runs-on all -- python3 board.py
 """
 
 import asyncio
@@ -11,22 +13,23 @@ import json
 import os
 import sqlite3
 import time
-from collections.abc import AsyncIterator
+from base64 import b64decode, b64encode
+from collections.abc import AsyncIterator, Callable
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import aiohttp
 from aiohttp import web
+from pycrdt import Doc, Map, Text
 
 HERE, DATABASE = Path(__file__).parent, Path(os.environ["DATABASE_PATH"])
 NODE = os.environ.get("LITEFS_URL", "http://localhost:20202")
 REGION = os.environ.get("LITEFS_REGION", "here")
-# The columns that a browser sets, with their types. Both tables also have `id` and `written_ms`.
-TABLES: dict[str, dict[str, type]] = {
-    "cards": {"text": str, "x": int, "y": int, "region": str, "sent_ms": int},
-    "visitors": {"region": str},
-}
+LIBRARIES = Path(os.environ.get("NODE_PATH", HERE / "node_modules"))
+# The columns that browsers get.
+TABLES = {"cards": "id, state, region, sent_ms", "visitors": "id, region"}
 VISIT_MS = 30_000  # a browser renews its row in `visitors` three times as often
 
 # The timeout is longer than a failover, so a write waits for the next primary.
@@ -36,14 +39,16 @@ writing = ThreadPoolExecutor(1)
 reader = sqlite3.connect(DATABASE, timeout=10)
 reader.row_factory = sqlite3.Row
 outboxes: set[asyncio.Queue[Any]] = set()
+to_json = partial(json.dumps, default=lambda blob: b64encode(blob).decode())
 
 
 def whole(table: str) -> dict[str, Any]:
-    return {"table": table, "rows": [dict(row) for row in reader.execute(f"SELECT * FROM {table}")]}
+    rows = reader.execute(f"SELECT {TABLES[table]} FROM {table}")
+    return {"table": table, "rows": [dict(row) for row in rows]}
 
 
 def one(table: str, id: int) -> dict[str, Any]:
-    row = reader.execute(f"SELECT * FROM {table} WHERE id = ?", (id,)).fetchone()
+    row = reader.execute(f"SELECT {TABLES[table]} FROM {table} WHERE id = ?", (id,)).fetchone()
     return {"table": table, "id": id, "row": row and dict(row)}
 
 
@@ -85,7 +90,7 @@ async def live(request: web.Request) -> web.WebSocketResponse:
 
     async def send() -> None:
         while True:
-            await socket.send_json({"region": REGION, "changes": await outbox.get()})
+            await socket.send_str(to_json({"region": REGION, "changes": await outbox.get()}))
 
     sending = asyncio.create_task(send())
     try:
@@ -97,34 +102,49 @@ async def live(request: web.Request) -> web.WebSocketResponse:
     return socket
 
 
-def commit(sql: str, values: list[Any]) -> None:
-    with writer:
-        writer.execute(sql, values)
-        writer.execute(
-            "DELETE FROM visitors WHERE written_ms < ?", (time.time() * 1000 - VISIT_MS,)
-        )
+def merge_card(id: int, edit: dict[str, Any]) -> None:
+    """Merges a browser's document into the row. A repeated edit changes the card no further."""
+    doc: Doc[Any] = Doc()
+    doc.apply_update(b64decode(edit["state"], validate=True))
+    for (state,) in writer.execute("SELECT state FROM cards WHERE id = ?", (id,)):
+        doc.apply_update(state)
+    text, fields = doc.get("text", type=Text), doc.get("fields", type=Map)
+    shown = (str(text), int(fields["place"]["x"]), int(fields["place"]["y"]), "removed" in fields)
+    row = (id, doc.get_update(), *shown, str(edit["region"]), int(edit["sent_ms"]))
+    writer.execute("REPLACE INTO cards VALUES (?, ?, ?, ?, ?, ?, ?, ?)", row)
 
 
-async def write(request: web.Request) -> web.Response:
-    """Replaces or deletes a row. The browser chooses the id, so it can safely try again."""
-    table, id = request.match_info["table"], int(request.match_info["id"])
-    sql, values = f"DELETE FROM {table} WHERE id = ?", [id]
-    if request.method == "PUT":
-        try:
-            row = await request.json()
-            values += [
-                int(time.time() * 1000),
-                *(as_(row[it]) for it, as_ in TABLES[table].items()),
-            ]
-        except (ValueError, KeyError, TypeError):
-            raise web.HTTPBadRequest(text=f"send JSON with {', '.join(TABLES[table])}") from None
-        sql = f"REPLACE INTO {table} VALUES ({', '.join('?' * len(values))})"
-    await asyncio.get_running_loop().run_in_executor(writing, commit, sql, values)
+def renew_visitor(id: int, visitor: dict[str, Any]) -> None:
+    now_ms = int(time.time() * 1000)
+    writer.execute("REPLACE INTO visitors VALUES (?, ?, ?)", (id, now_ms, str(visitor["region"])))
+    writer.execute("DELETE FROM visitors WHERE written_ms < ?", (now_ms - VISIT_MS,))
+
+
+def delete_visitor(id: int, _: object) -> None:
+    writer.execute("DELETE FROM visitors WHERE id = ?", (id,))
+
+
+async def write(change: Callable[[int, Any], None], request: web.Request) -> web.Response:
+    """Runs `change` in one transaction. The browser chooses the id, so it can safely try again."""
+
+    def commit(body: bytes) -> None:
+        with writer:
+            writer.execute("BEGIN IMMEDIATE")
+            change(int(request.match_info["id"]), json.loads(body or b"{}"))
+
+    try:
+        await asyncio.get_running_loop().run_in_executor(writing, commit, await request.read())
+    except (ValueError, KeyError, TypeError, OverflowError) as error:
+        raise web.HTTPBadRequest(text=f"send the JSON that the page sends: {error!r}") from None
     return web.Response(status=204)
 
 
 async def page(request: web.Request) -> web.FileResponse:
     return web.FileResponse(HERE / (request.match_info["name"] or "board.html"))
+
+
+async def library(request: web.Request) -> web.FileResponse:
+    return web.FileResponse(LIBRARIES / request.match_info["name"])
 
 
 async def following(_: web.Application) -> AsyncIterator[None]:
@@ -133,9 +153,13 @@ async def following(_: web.Application) -> AsyncIterator[None]:
     task.cancel()
 
 
-ROW = r"/{table:cards|visitors}/{id:\d{1,15}}"
-app = web.Application(client_max_size=4096)
+ID = r"{id:\d{1,15}}"
+app = web.Application(client_max_size=1 << 18)
 app.cleanup_ctx.append(following)
-app.add_routes([web.get("/live", live), web.put(ROW, write), web.delete(ROW, write)])
-app.add_routes([web.get(r"/{name:(board\.(js|css))?}", page)])
+app.router.add_get("/live", live)
+app.router.add_put(f"/cards/{ID}", partial(write, merge_card))
+app.router.add_put(f"/visitors/{ID}", partial(write, renew_visitor))
+app.router.add_delete(f"/visitors/{ID}", partial(write, delete_visitor))
+app.router.add_get(r"/{name:(\w+\.(js|css))?}", page)
+app.router.add_get(r"/lib/{name:(yjs/dist/yjs\.mjs|lib0/([\w-]+[./])+js)}", library)
 web.run_app(app, host="localhost", port=int(os.environ["PORT"]), print=None, shutdown_timeout=1)
