@@ -9,7 +9,7 @@ use litefs_ltx::{Checksum, Pos};
 use tokio::task::{JoinHandle, spawn_blocking};
 
 use super::Handoff;
-use crate::role::Roles;
+use crate::role::{EndsOnPanic, Roles};
 use litefs_base::timeouts::DRAIN;
 use litefs_base::wait::{Wait, WaitError};
 use litefs_db::range::Applied;
@@ -35,6 +35,7 @@ impl Run {
     /// Returns which of the two, and the thread that then closes or opens the databases. That one
     /// waits for the disk.
     pub(super) async fn after(&self, mut event: Event) -> (anyhow::Result<()>, JoinHandle<()>) {
+        let _ends = EndsOnPanic;
         let (roles, mut result) = (self.handoff.roles.clone(), Ok(()));
         let last = loop {
             event = match roles.send(event) {
@@ -186,6 +187,7 @@ impl Run {
 
 /// Performs the last actions: programs get the databases back, or lose them. Blocks.
 fn end(roles: &Roles, action: Option<Action>) {
+    let _ends = EndsOnPanic;
     match action {
         Some(Action::Step(ticket)) => {
             let outcome = match roles.reopen_all(ticket) {

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use litefs_consensus::{Cluster, Durability, Lease};
 
-use super::{Call, Roles};
+use super::{Call, EndsOnPanic, Roles};
 use crate::election::{LOOK, POLL};
 use crate::quorum::Quorum;
 use litefs_base::observations::span_ms;
@@ -76,18 +76,16 @@ impl Guard {
     }
 
     pub fn stop(self) {
-        // A guard that has panicked takes no call.
         let _ = self.calls.send(Call::Stop);
         for thread in self.threads {
-            if thread.join().is_err() {
-                tracing::error!("the guard of the lease panicked");
-            }
+            let _ = thread.join(); // a panic has ended the process
         }
     }
 }
 
 /// Does the work that the thread `lease` finds, until that ends.
 fn perform(roles: &Roles, quorum: &Quorum, due: &Receiver<Option<Action>>) {
+    let _ends = EndsOnPanic;
     let mut reported_turn = None;
     for action in due {
         match action {
@@ -127,6 +125,7 @@ impl LeaseGuard {
     /// Ends the turn when the lease ends, whatever else this process is doing. Runs until
     /// [`Call::Stop`].
     fn run(&self, calls: &Receiver<Call>, work: &SyncSender<Option<Action>>) {
+        let _ends = EndsOnPanic;
         let (node, ports) = (&self.roles.node, &self.roles.ports);
         let mut calm_count = 0_u32;
         let mut rest = Rest {
@@ -141,11 +140,12 @@ impl LeaseGuard {
                 seen: ports.newest_epoch(),
             };
             let action = self.roles.send(look).ok().flatten();
-            if before.takes_writes() && matches!(action, Some(Action::Revoke(..))) {
-                self.report_lapse(before.turn());
-            }
             if action.is_some() || self.roles.has_left_to_open() {
                 let _ = work.try_send(action);
+            }
+            // Only now, because the log may block.
+            if before.takes_writes() && matches!(action, Some(Action::Revoke(..))) {
+                self.report_lapse(before.turn());
             }
             let (lease, state) = (self.cluster.checked_lease(), node.role.now());
             let leads = state.standing().is_some() && lease.is_some_and(|it| it.is_confirmed);

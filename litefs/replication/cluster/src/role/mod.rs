@@ -91,6 +91,19 @@ impl Drop for Hold {
     }
 }
 
+/// Ends the process if a panic unwinds past it. A change of the role that stops half way would leave
+/// programs writing on a replica, or a leader without writes. The others survive a dead node.
+pub(crate) struct EndsOnPanic;
+
+impl Drop for EndsOnPanic {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            tracing::error!("a change of this node's role has panicked, so the node ends");
+            std::process::abort();
+        }
+    }
+}
+
 impl Roles {
     pub fn new(
         ports: Arc<Ports>,
