@@ -11,7 +11,7 @@ use crate::role::Roles;
 use litefs_base::DbName;
 use litefs_protocol::choice::{DbReport, Report};
 use litefs_protocol::fence::Step;
-use litefs_protocol::role::{Action, Event, Role};
+use litefs_protocol::role::{Action, Event};
 use litefs_rpc::cluster::{FenceReply, FencedDb, parse_id, show_id};
 
 /// Ends older epochs on this node, and reports its positions. Blocks.
@@ -39,10 +39,7 @@ pub(crate) fn fence_here(roles: &Roles, epoch: u64) -> anyhow::Result<Report> {
             }
             Step::Report => report = Some(report_of(ports)),
         }
-        // A node whose lease has just ended may not have closed its databases yet.
-        let state = ports.node.role.now();
-        let is_demoting = state.role() == Role::Demoting { was_primary: true };
-        let own = (state.primary_epoch()).or(is_demoting.then_some(state.turn().epoch));
+        let own = ports.node.role.now().unclosed_epoch();
         next = step.next(epoch, || *ports.epochs.seen.read(), own);
     }
     report.context("the fence ended without a report")

@@ -154,7 +154,14 @@ impl RoleState {
         self.standing().map(|_| self.turn.epoch)
     }
 
-    /// Returns that epoch once the databases are open, and their readers see each commit.
+    /// Returns the epoch of the turn that has not ended on disk. A node whose lease has just ended
+    /// may not have closed its databases yet, so a fence must not take its report as final.
+    pub fn unclosed_epoch(&self) -> Option<u64> {
+        let is_demoting = self.role == Role::Demoting { was_primary: true };
+        (self.standing().is_some() || is_demoting).then_some(self.turn.epoch)
+    }
+
+    /// Returns the primary's epoch once the databases are open, and their readers see each commit.
     pub fn announced_epoch(&self) -> Option<u64> {
         let is_open = !matches!(self.role, Role::Opening(_));
         (is_open && self.standing() == Some(Standing::Known)).then_some(self.turn.epoch)

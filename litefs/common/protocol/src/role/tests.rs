@@ -309,6 +309,13 @@ fn a_look_from_before_a_turn_does_not_end_it() {
 }
 
 #[test]
+fn a_fence_waits_for_a_former_primary_until_it_has_closed_its_databases() {
+    let epochs = ["", "lapse", "lapse revoked"].map(|it| primary_after(it).unclosed_epoch());
+    assert_eq!(epochs, [Some(EPOCH), Some(EPOCH), None]);
+    assert_eq!(after("accept abandon").unclosed_epoch(), None);
+}
+
+#[test]
 fn only_a_forced_handoff_ignores_a_hold() {
     let mut state = primary_after("hold");
     for request in [Request::UnlessHeld, Request::UnlessBusy] {

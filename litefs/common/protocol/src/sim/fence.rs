@@ -93,9 +93,10 @@ impl World {
     pub(crate) fn fence_step_done(&mut self, id: Id, answering: Answering) {
         let (fence, seen) = (answering.fence, || self.nodes[&id].disk.seen);
         let state = self.nodes[&id].process.role;
-        let is_demoting = state.role() == role::Role::Demoting { was_primary: true }
-            && !is_on(Mutant::ReportsWhileDemoting);
-        let own = (state.primary_epoch()).or(is_demoting.then_some(state.turn().epoch));
+        let own = match is_on(Mutant::ReportsWhileDemoting) {
+            true => state.primary_epoch(),
+            false => state.unclosed_epoch(),
+        };
         match answering.step.next(fence.epoch, seen, own) {
             Some(step) => self.fence_step(id, Answering { step, ..answering }),
             None => self.answer_fence(id, fence, Ok(answering.report.expect("a report"))),
