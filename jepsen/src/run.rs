@@ -698,6 +698,7 @@ impl Plan {
         Setup {
             addresses: cluster.machines.front.clone(),
             node_count: self.nodes,
+            runs_other: Vec::from_iter(cluster.nodes.iter().map(|it| it.runs_other.clone())),
             db: self.workload.names().concat(),
             seed: self.seed,
             pace_ms: self.pace_ms,

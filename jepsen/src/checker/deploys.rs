@@ -8,7 +8,7 @@
 
 use serde::Serialize;
 
-use super::excuses::Excuses;
+use super::excuses::{Excuse, Excuses, Kind};
 use super::site::overtaken;
 use super::{Anomaly, Evidence, Reminder, Uploads, Visit, anomaly};
 use crate::history::Micros;
@@ -18,6 +18,12 @@ use crate::history::Micros;
 pub struct Rollout {
     /// The release's number.
     pub no: u32,
+    /// Its first machine.
+    pub node: usize,
+    /// When the balancer took that machine out.
+    pub began: Micros,
+    /// When the last machine was healthy, with this release or the former one.
+    pub ended: Micros,
     /// It changes the schema.
     pub has_migration: bool,
     /// Its migration or its server fails.
@@ -67,9 +73,11 @@ pub fn deploys(evidence: &Evidence) -> Vec<Anomaly> {
 }
 
 /// A restart ends sessions in memory and open sockets, on one machine too.
-fn is_ended_by_restart(visit: &Visit, error: &str) -> bool {
+fn is_ended_by_restart(visit: &Visit) -> bool {
     match visit.kind {
-        "cart" => error.ends_with("401 the session is unknown"),
+        "cart" => {
+            (visit.error.as_ref()).is_some_and(|it| it.ends_with("401 the session is unknown"))
+        }
         "chat" => visit.request_count == 2,
         _ => false,
     }
@@ -106,12 +114,42 @@ impl Deploys {
         own.map(|(_, at)| *at).collect()
     }
 
-    /// Returns whether a visit ran between a write that prevented an undo and the repair.
-    fn is_in_outage(&self, visit: &Visit) -> bool {
-        self.rollouts.iter().any(|rollout| {
-            rollout.repaired.is_some_and(|at| visit.begin <= at)
-                && self.first_writes(rollout).iter().any(|at| *at <= visit.end)
-        })
+    /// Returns the excuses that a rollout has for a failed visit.
+    fn excuses_of(&self, rollout: &Rollout, visit: &Visit) -> Vec<Excuse> {
+        let is_meanwhile = visit.begin <= rollout.ended;
+        let in_deploy = |is_meant: bool| (is_meant && is_meanwhile).then_some(rollout.began);
+        let first_write = self.first_writes(rollout).into_iter().min();
+        let outage = first_write.filter(|_| rollout.repaired.is_some_and(|at| visit.begin <= at));
+        let faults = [
+            (
+                Kind::WriteInDeploy,
+                in_deploy(is_barred_seldom_write(visit)),
+            ),
+            (Kind::SessionInDeploy, in_deploy(is_ended_by_restart(visit))),
+            (Kind::RequestAfterKeptMigration, outage),
+        ];
+        let node = rollout.node;
+        let excuse =
+            |(kind, began): (_, Option<_>)| began.map(|began| Excuse { kind, began, node });
+        faults.into_iter().filter_map(excuse).collect()
+    }
+
+    /// Returns the visits that failed without an excuse. With an added fault, any visit may fail.
+    pub(super) fn unexcused<'a>(
+        &self,
+        visits: &'a [Visit],
+        excuses: &mut Excuses,
+    ) -> Vec<&'a Visit> {
+        let overtaken = overtaken(visits, excuses);
+        if self.rollouts.is_empty() || self.had_fault() {
+            return Vec::new();
+        }
+        let failed = (visits.iter()).filter(|it| it.error.is_some() && !overtaken.contains(&it.id));
+        let mut is_excused = |visit: &Visit| {
+            let faults = (self.rollouts.iter()).flat_map(|rollout| self.excuses_of(rollout, visit));
+            excuses.charge(faults, visit.end)
+        };
+        failed.filter(|visit| !is_excused(visit)).collect()
     }
 
     fn faults(&self, visits: &[Visit], uploads: &Uploads) -> Vec<String> {
@@ -119,24 +157,14 @@ impl Deploys {
         for rollout in &self.rollouts {
             all.extend(rollout.faults(uploads, self.first_writes(rollout).len()));
         }
-        if !self.rollouts.is_empty() && !self.had_fault() {
-            let overtaken = overtaken(visits, &mut Excuses::default());
-            let visits = visits
-                .iter()
-                .filter(|visit| !self.is_in_outage(visit) && !overtaken.contains(&visit.id))
-                .filter(|visit| !is_barred_seldom_write(visit));
-            all.extend(visits.filter_map(|visit| {
-                let error = visit
-                    .error
-                    .as_ref()
-                    .filter(|it| !is_ended_by_restart(visit, it))?;
-                let Visit {
-                    kind, id, begin, ..
-                } = visit;
-                Some(format!(
-                    "{kind} {id} at {begin} failed in a deploy: {error}"
-                ))
-            }));
+        for visit in self.unexcused(visits, &mut Excuses::default()) {
+            let Visit {
+                kind, id, begin, ..
+            } = visit;
+            let error = visit.error.as_deref().unwrap_or_default();
+            all.push(format!(
+                "{kind} {id} at {begin} failed in a deploy: {error}"
+            ));
         }
         all
     }
@@ -197,6 +225,9 @@ mod tests {
 
     const GOOD: Rollout = Rollout {
         no: 2,
+        node: 0,
+        began: 0,
+        ended: 20,
         has_migration: true,
         is_bad: false,
         has_served: true,
@@ -350,6 +381,32 @@ mod tests {
                 &[],
                 &visits
             ));
+        }
+    }
+
+    #[test]
+    fn a_deploy_excuses_only_a_few_sessions_and_only_while_it_lasts() {
+        let rollout = Rollout { began: 10, ..BAD };
+        for (begin, count, is_excused) in [
+            (5, 1, false),
+            (10, 12, true),
+            (10, 13, false),
+            (21, 1, false),
+        ] {
+            let ended = Visit {
+                kind: "chat",
+                request_count: 2,
+                begin,
+                end: begin + 1,
+                error: Some("no message came".into()),
+                ..Visit::default()
+            };
+            let visits = vec![ended; count];
+            assert_eq!(
+                is_right(rollout, &[], &visits),
+                is_excused,
+                "{begin} {count}"
+            );
         }
     }
 

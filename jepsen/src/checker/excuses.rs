@@ -31,6 +31,12 @@ pub enum Kind {
     IncidentAfterStop,
     /// Another visitor's commit fails a transaction that has read on a replica.
     WriteAfterCommit,
+    /// A deploy refuses a loan to a replica of the old release.
+    WriteInDeploy,
+    /// A deploy restarts a server, which ends its sockets and its sessions in memory.
+    SessionInDeploy,
+    /// A migration that could not be undone stops the site until the operator acts.
+    RequestAfterKeptMigration,
 }
 
 impl Kind {
@@ -43,6 +49,10 @@ impl Kind {
             Kind::IncidentAfterStop => OF_STOP.len(),
             // The two visitors of a node share its stale snapshot.
             Kind::WriteAfterCommit => 2,
+            // Two for each of six visitors.
+            Kind::WriteInDeploy | Kind::SessionInDeploy => 12,
+            // Six visitors fail three times a second, and the repair takes up to 25 s.
+            Kind::RequestAfterKeptMigration => 450,
         }
     }
 
@@ -52,6 +62,9 @@ impl Kind {
             Kind::IncidentAfterKill => "incidents after a kill",
             Kind::IncidentAfterStop => "incidents after the stop of one of two machines",
             Kind::WriteAfterCommit => "seldom writes after another commit",
+            Kind::WriteInDeploy => "seldom writes in a deploy",
+            Kind::SessionInDeploy => "sessions and sockets in a deploy",
+            Kind::RequestAfterKeptMigration => "failed visits after a migration without an undo",
         }
     }
 }

@@ -309,7 +309,7 @@ pub fn excuses(evidence: &Evidence) -> Excuses {
         sleeps::unexcused(evidence, run, &mut excuses);
     }
     if let Some(site) = &evidence.watched.receipts.site {
-        site::overtaken(&site.cluster.all, &mut excuses);
+        site.deploys.unexcused(&site.cluster.all, &mut excuses);
     }
     excuses
 }

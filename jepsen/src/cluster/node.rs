@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -68,8 +70,8 @@ pub(crate) struct Node {
     pub(crate) is_dark: bool,
     /// How far its monotonic clock is ahead at the next start.
     pub(crate) ahead: Duration,
-    /// Its next daemon is the other version.
-    pub(crate) runs_other: bool,
+    /// Its daemon is the other version. This changes only while none runs.
+    pub(crate) runs_other: Arc<AtomicBool>,
 }
 
 /// The other machines that a machine's litefs.yml names.
@@ -144,7 +146,7 @@ impl Node {
             is_suspended: false,
             is_dark: false,
             ahead: Duration::ZERO,
-            runs_other: settings.options.begins_with_other,
+            runs_other: Arc::new(settings.options.begins_with_other.into()),
         };
         node.set_clock("+0")?;
         fs::write(node.secret_file(), crate::nemesis::secrets::FIRST)?;
@@ -382,7 +384,8 @@ impl Node {
         }
         self.starts += 1;
         let log = File::create(self.log_path(self.starts))?;
-        let other = settings.daemon.other.as_ref().filter(|_| self.runs_other);
+        let runs_other = self.runs_other.load(Ordering::Acquire);
+        let other = settings.daemon.other.as_ref().filter(|_| runs_other);
         let litefs = other.unwrap_or(&settings.daemon.litefs);
         let mut command = self.daemon_command(litefs, settings)?;
         if settings.daemon.debug {

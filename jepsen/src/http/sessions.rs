@@ -53,6 +53,8 @@ pub(crate) struct Sessions {
 pub(crate) struct Setup {
     pub(crate) addresses: Front,
     pub(crate) node_count: usize,
+    /// Whether each node runs the release before.
+    pub(crate) runs_other: Vec<Arc<AtomicBool>>,
     pub(crate) db: String,
     pub(crate) seed: u64,
     pub(crate) pace_ms: u64,
@@ -211,6 +213,13 @@ impl Client {
     }
 
     fn perform(&mut self, op: Op) -> Outcome {
+        if self.carries == Carries::Nothing {
+            // 0.6.0 promises nothing to a read without a token.
+            self.level = match self.setup.runs_other[self.node].load(Ordering::Acquire) {
+                true => Level::Eventual,
+                false => Level::Session,
+            };
+        }
         self.say(op, None, &[], None);
         let (outcome, said, error) = self.judge(op);
         self.say(op, Some(outcome), &said, error);

@@ -1,6 +1,7 @@
 //! Injects one fault. Each family of faults has a function, which returns `None` for the others.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
@@ -300,12 +301,6 @@ fn in_operations(
             let mut order = all;
             dice.shuffle(&mut order);
             for index in order {
-                let runs_other = &mut cluster.nodes[index].runs_other;
-                match fault.name {
-                    "versions" => *runs_other ^= true,
-                    "upgrade" => *runs_other = false,
-                    _ => {}
-                }
                 match cluster.nodes[index].stop() {
                     Ok(Some(status)) if !status.success() => {
                         cluster
@@ -314,6 +309,11 @@ fn in_operations(
                     }
                     Ok(_) => {}
                     Err(error) => cluster.troubles.push(format!("{error:#}")),
+                }
+                let runs_other = &cluster.nodes[index].runs_other;
+                let is_next = fault.name == "versions" && !runs_other.load(Ordering::Acquire);
+                if fault.mixes_versions() {
+                    runs_other.store(is_next, Ordering::Release);
                 }
                 cluster.start_node(index)?;
                 if !cluster.settled(fault.name)? {

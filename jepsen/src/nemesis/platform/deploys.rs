@@ -112,6 +112,9 @@ pub(super) fn roll_out(
             admit(cluster, *place)?;
         }
     }
+    for rollout in &mut cluster.injected.rollouts[index..] {
+        rollout.ended = now();
+    }
     Ok(story)
 }
 
@@ -147,6 +150,7 @@ fn try_out(
     fault: Option<&str>,
     dice: &mut Dice,
 ) -> Result<Rollout> {
+    let began = now();
     replace(cluster, first, release)?;
     if let Some(name) = fault {
         strike(cluster, name, first, dice)?;
@@ -159,6 +163,8 @@ fn try_out(
     })?;
     let rollout = Rollout {
         no: release.no,
+        node: first,
+        began,
         has_migration: release.has_migration(),
         is_bad: release.flaw.is_some(),
         has_served: has_served.get(),
