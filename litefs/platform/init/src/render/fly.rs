@@ -373,13 +373,14 @@ fn commands(cx: &Context<'_>, old: &FlyToml, reasons: &Reasons) -> Commands {
         false => format!("fly scale count {}={count}", quote::shell(old.web_group())),
     };
     // flyctl updates a stopped Machine without starting it (`shouldSkipLaunch` in
-    // internal/command/deploy). The build comes first, because it may outlast `sleep.after`.
+    // internal/command/deploy). The build comes first, because it may outlast `sleep.after`. So
+    // does the upload, which `--build-only` alone leaves out (deploy_build.go).
     let (wake, later) = match app.placement.sleep {
         Some(Sleep::All) => {
             let wake = format!("curl -sS -o /dev/null https://{name}.fly.dev/ && ");
             (
                 wake.clone(),
-                format!("fly deploy --build-only && {wake}{deploy}"),
+                format!("fly deploy --build-only --push && {wake}{deploy}"),
             )
         }
         _ => (String::new(), deploy.clone()),

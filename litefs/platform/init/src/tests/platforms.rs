@@ -259,7 +259,7 @@ fn machines_sleep_where_fly_toml_had_autostop_and_all_of_them_only_on_request() 
     ] {
         assert_eq!(item.as_str(), Some(wanted), "{written}");
     }
-    assert!(dir.init("--sleep all").says("--build-only && curl"));
+    assert!(dir.init("--sleep all").says("--build-only --push && curl"));
     dir.assert_has("litefs.yml", &["wake: \"https://${FLY_APP_NAME}.fly.dev/"]);
     assert!(
         dir.init("--worker 'jobs: jobs'")
