@@ -173,7 +173,8 @@ fn draft<'a>(all: &'a [Fact], span: &Span<'a>, began_ms: i64) -> Draft<'a> {
     draft.impact = match span.end {
         Some(end) if end.id == first.id => "It was back before the primary missed it. ".to_owned(),
         Some(end) if matches!(end.what, What::Gone { .. }) => {
-            "It has left the cluster. ".to_owned()
+            // A dismissal ends the incident of a voter too, and takes no vote away.
+            "It had not come back when this incident was closed. ".to_owned()
         }
         Some(end) => format!(
             "It was away for {}. ",
@@ -195,6 +196,10 @@ fn draft<'a>(all: &'a [Fact], span: &Span<'a>, began_ms: i64) -> Draft<'a> {
              says how many more nodes may fail. If {name} is gone for good, run `litefs incidents \
              dismiss {}`.",
             show_id(first)
+        ),
+        (Some(end), _) if votes && matches!(end.what, What::Gone { .. }) => format!(
+            "If `litefs status` still lists {name} as a voter, the cluster survives one failure \
+             less. Then start it, or start a new node in its place."
         ),
         (Some(_), Some(Ending::Killed)) => {
             format!("Find the cause in the logs of {name}. If it lacked memory, `dmesg` says so.")

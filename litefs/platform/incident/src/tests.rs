@@ -413,6 +413,15 @@ fn a_full_disk_stops_writes_until_another_node_leads_and_ends_when_its_node_is_g
 }
 
 #[test]
+fn a_dismissed_voter_is_not_said_to_have_left_the_cluster() {
+    let facts = vec![first(), (100, "a", silent("c")), (200, "a", gone("c"))];
+    let record = only(&story(facts), Kind::SilentNode);
+    assert!(record.impact.starts_with("It had not come back when"));
+    assert!(record.advice.contains("still lists c as a voter"));
+    assert_eq!(record.timeline[1].text, "no longer expects c to come back");
+}
+
+#[test]
 fn any_primary_ends_a_problem_of_the_backup() {
     let topic = Topic::Backup;
     let journal = story(vec![

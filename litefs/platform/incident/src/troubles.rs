@@ -120,7 +120,7 @@ fn draft<'a>(all: &'a [Fact], span: &Span<'a>) -> Option<Draft<'a>> {
     draft.impact += &impact;
     draft.advice = match span.end.map(|end| &end.what) {
         None => format!("To end it, {remedy}."),
-        Some(What::Gone { .. }) => format!("Nothing: {name} has left the cluster."),
+        Some(What::Gone { .. }) => format!("If {name} comes back with it, {remedy}."),
         Some(_) => format!("It has ended. If it comes back, {remedy}."),
     };
     Some(draft)

@@ -81,7 +81,7 @@ pub(crate) fn describe(what: &What) -> String {
         } => format!("has no majority: it does not reach {missing}"),
         What::Silent { name, .. } => format!("no longer hears {name}"),
         What::Back { name, .. } => format!("hears {name} again"),
-        What::Gone { name, .. } => format!("no longer counts {name} as a part of the cluster"),
+        What::Gone { name, .. } => format!("no longer expects {name} to come back"),
         What::Trouble { topic, why, .. } => format!("has a problem with {}: {why}", of(topic)),
         What::Mended { topic } => format!("has no more problem with {}", of(topic)),
         What::WritesHeld { why } => format!("holds all writes, because {why}"),
