@@ -84,6 +84,15 @@ fn unchanged(status: &Status) -> serde_json::Value {
     json!({"primary": primary, "former": primary, "ms": 0})
 }
 
+/// Returns a line that says why the role will not stay on its new node, if it will not.
+fn caveat(before: &Status, to: &Peer) -> Option<String> {
+    let outlook = status::find(before, &to.id).ok()?.handoff.as_ref()?;
+    match &outlook.obstacle {
+        Some(why) => Some(format!("\nThe role may not stay there, because {why}.")),
+        None => Some(format!("\n{}", outlook.next_move.as_ref()?)),
+    }
+}
+
 fn check_elected(status: &Status) -> anyhow::Result<()> {
     match status.lease {
         LeaseType::Raft => Ok(()),
@@ -132,9 +141,10 @@ async fn change(
         handed.as_millis(),
     );
     let text = format!(
-        "primary is {}, before it was {}; handed over in {ms} ms",
+        "primary is {}, before it was {}; handed over in {ms} ms{}",
         label(&to),
-        former.map_or_else(|| "none".to_owned(), label)
+        former.map_or_else(|| "none".to_owned(), label),
+        caveat(before, &to).unwrap_or_default()
     );
     Ok(output.done(text, &json!({"primary": to, "former": former, "ms": ms})))
 }

@@ -21,19 +21,21 @@ pub(super) struct Args {
 pub(super) async fn run(args: &Args) -> anyhow::Result<i32> {
     let client = crate::member::client(crate::local_cluster::running_node(&args.node.url));
     let status = super::status::ask_for(&client, Detail::Summary).await?;
-    let json = serde_json::json!({ "pages": status.pages });
-    Ok(args.output.done(show(status.pages), &json))
+    let json = serde_json::json!({ "pages": status.pages, "gaps": status.page_gaps });
+    let lines = [vec![show(status.pages)], status.page_gaps].concat();
+    Ok(args.output.done(lines.join("\n"), &json))
 }
 
 fn show(pages: Vec<BusyPage>) -> String {
     if pages.is_empty() {
-        return "No proxy has counted a request in the last 30 minutes.".to_owned();
+        return "No node that responds has counted a request lately.".to_owned();
     }
     let rows = Vec::from_iter(pages.into_iter().map(|it| {
         let (count, forwarded) = (it.count.to_string(), it.forwarded_count.to_string());
         [it.page, count, forwarded, it.runs, it.why]
     }));
     table(["PAGE", "REQUESTS", "FORWARDED", "RUNS", "WHY"], &rows)
-        + "\nThese are the last 30 to 60 minutes. A local page runs on the visitor's node.\n\
-           proxy.local and proxy.always-forward overrule what the proxy learns."
+        + "\nA local page runs on the visitor's node. proxy.local and proxy.always-forward overrule \
+           what the proxy learns.\n\
+           A node counts its last 30 to 60 minutes, and loses its counts when it stops."
 }

@@ -2,7 +2,7 @@
 
 use litefs_api::incidents::Facts;
 use litefs_api::logs::{self, Logs};
-use litefs_api::status::{Detail, NodeStatus};
+use litefs_api::status::{Detail, Introduction, NodeStatus};
 use litefs_api::summary::{Choice, Pick};
 use litefs_cluster::peers::{ASK, Peers};
 use litefs_rpc::client::path_with_query;
@@ -30,6 +30,16 @@ pub(crate) async fn choice(peers: &Peers, url: &str, text: &str) -> anyhow::Resu
     peers
         .get(url, &format!("{path}&only=node&choice=true&detail=nodes"))
         .await
+}
+
+/// Introduces this node to its primary. Returns whether the primary reaches this node.
+pub(crate) async fn introduce(
+    peers: &Peers,
+    url: &str,
+    own: &Introduction,
+) -> anyhow::Result<bool> {
+    let patience = ASK * 2 + peers.slack();
+    (peers.post(url, "/v1/status/introduction", own, patience)).await
 }
 
 pub(crate) async fn logs(peers: &Peers, url: &str, after_no: i64) -> anyhow::Result<Logs> {

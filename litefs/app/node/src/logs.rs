@@ -56,7 +56,7 @@ impl LogReader {
                 self.urls.lock().insert(id, url);
                 return Ok(logs);
             }
-            Ok(logs) => format!("node {} responds at {url} now", logs.node),
+            Ok(_) => format!("another node responds at {url} now"),
             Err(error) => format!("{error:#}"),
         };
         self.urls.lock().remove(&id);
@@ -68,11 +68,15 @@ impl LogReader {
         let status = self.desk.gather(Detail::Nodes, None).await;
         let mut members = status.nodes.into_iter();
         let row = members.find(|row| row.node.id == id && row.role != NodeRole::Stranger);
-        match row.map(|row| row.node.url) {
-            Some(url) if !url.is_empty() => Ok(url),
-            Some(_) => Err(NodeError::Conflict {
-                what: "this node knows no address of that replica".to_owned(),
-                remedy: "open the replica's own dashboard".to_owned(),
+        match row {
+            Some(row) if row.asleep.is_some() => Err(NodeError::Conflict {
+                what: format!("{} is asleep", row.node.hostname),
+                remedy: "ask again once a visitor has woken it".to_owned(),
+            }),
+            Some(row) if !row.node.url.is_empty() => Ok(row.node.url),
+            Some(row) => Err(NodeError::Conflict {
+                what: format!("this node knows no address of {}", row.node.hostname),
+                remedy: "open that node's own dashboard".to_owned(),
             }),
             None => Err(NodeError::BadValue {
                 what: format!("the cluster has no node with the id {id:?}"),

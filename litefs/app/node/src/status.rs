@@ -1,7 +1,12 @@
 //! Builds the answer of `GET /v1/status`: asks all nodes, then calls [`put_together`].
 
+mod databases;
+mod followers;
+mod handoffs;
+mod pages;
 mod readings;
 mod releases;
+mod streams;
 mod summary;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,7 +14,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use litefs_ltx::{Checksum, Pos};
 use tokio::sync::watch;
 
 use super::backups::Backups;
@@ -18,8 +22,8 @@ use super::diverged_index::DivergedIndex;
 use crate::ask;
 use crate::sleep::Sleeper;
 use litefs_api::status::{
-    DbCopy, DbRow, Detail, LeaseLength, LeaseType, NodeFacts, NodeRole, NodeRow, NodeStatus,
-    ReplicaSeen, Silence, Status,
+    Detail, LeaseLength, LeaseType, NodeFacts, NodeRole, NodeRow, NodeStatus, ReplicaSeen, Silence,
+    Status,
 };
 use litefs_api::summary::Pick;
 use litefs_base::clock::millis;
@@ -31,6 +35,7 @@ use litefs_cluster::election::{Election, peer};
 use litefs_cluster::peers::Peers;
 use litefs_cluster::ports::Ports;
 use litefs_config::{NodeUrl, Resolved, Role, show_durability};
+use litefs_db::Db;
 use litefs_doctor as doctor;
 use litefs_doctor::verdict::verdict;
 use litefs_protocol::voter_selection::margin;
@@ -61,6 +66,8 @@ pub(super) struct Desk {
     sleeper: Arc<Sleeper>,
     front: Arc<Front>,
     readings: readings::Readings,
+    introductions: followers::Introductions,
+    may_sleep: bool,
     backups: Arc<Backups>,
     diverged: Arc<DivergedIndex>,
     files: Option<Arc<litefs_files::Files>>,
@@ -113,6 +120,8 @@ impl Desk {
             resolver: Resolver::default(),
             front,
             readings: readings::Readings::default(),
+            introductions: followers::Introductions::default(),
+            may_sleep: lease.election.sleep.is_some(),
             backups,
             diverged,
             target: watch::channel(None).1,
@@ -182,6 +191,8 @@ impl Desk {
         NodeFacts {
             is_witness: self.election.as_ref().is_some_and(|e| e.is_witness()),
             candidate: self.is_candidate,
+            may_sleep: self.may_sleep,
+            up_ms: Some(self.start.elapsed_ms()),
             lease_length: self.election.as_ref().map(|election| LeaseLength {
                 ms: millis(election.cluster.timing().lease),
                 needed_ms: election.cluster.needed_ttl().map(millis),
@@ -224,6 +235,12 @@ impl Desk {
         }
     }
 
+    /// Returns the user's databases that are wanted. The one of `litefs dev` is not among them.
+    fn databases(&self, is_wanted: impl Fn(&Db) -> bool) -> Vec<Arc<Db>> {
+        let is_users = |db: &Db| !litefs_deploy::is_probe(db.name().as_str());
+        (self.ports.store).matching(|db| is_wanted(db) && is_users(db))
+    }
+
     /// Does not block.
     fn own_status(&self, detail: Detail, pick: Option<&Pick>) -> NodeStatus {
         let node = &self.ports.node;
@@ -232,8 +249,7 @@ impl Desk {
         let facts = self.own_facts(detail, is_primary);
         let is_whole = detail.has_databases() && pick.is_none();
         let is_picked = |name: &DbName| pick.is_some_and(|pick| pick.has(name.as_str()));
-        let mut databases = (self.ports.store).matching(|db| is_whole || is_picked(db.name()));
-        databases.retain(|db| !litefs_deploy::is_probe(db.name().as_str()));
+        let databases = self.databases(|db| is_whole || is_picked(db.name()));
         let names = (!is_whole).then(|| databases.iter().map(|db| db.name().clone()).collect());
         let state = view.as_ref().map(|v| &v.state);
         let peers = |of: fn(&litefs_consensus::View) -> Vec<Peer>| view.as_ref().map(of);
@@ -266,6 +282,9 @@ impl Desk {
             learners: peers(|v| peers_of(&v.learners)).unwrap_or_default(),
             is_changing: view.as_ref().is_some_and(|v| v.voter_sets.len() > 1),
             databases: databases.iter().filter_map(|db| standing(db)).collect(),
+            database_bytes: (databases.iter())
+                .map(|db| (db.name().to_string(), size_of_db(db)))
+                .collect(),
             unheld: match is_primary {
                 true => self.ports.unheld(),
                 false => Vec::new(),
@@ -278,15 +297,21 @@ impl Desk {
             backup: self.backups.status(),
             primary_heard_ms_ago: self.ports.lag.heard_ms_ago(is_primary),
             members_heard_ms_ago: self.members_heard_ms_ago(),
-            database_count: pick.map(|_| self.ports.store.matching(|db| db.pos().txid.0 > 0).len()),
+            database_count: pick.map(|_| self.databases(|db| db.pos().txid.0 > 0).len()),
             pages: self.own_pages(detail),
             facts,
         }
     }
 }
 
+/// Returns the size of a database's pages in bytes. Its WAL does not count.
+fn size_of_db(db: &Db) -> u64 {
+    let at = db.published();
+    u64::from(at.page_count) * u64::from(at.page_size)
+}
+
 /// Returns where a database stands, if it has a commit.
-fn standing(db: &litefs_db::Db) -> Option<DbPosition> {
+fn standing(db: &Db) -> Option<DbPosition> {
     let at = db.published();
     (at.pos.txid.0 > 0).then(|| DbPosition {
         name: db.name().to_string(),
@@ -340,9 +365,8 @@ impl Desk {
             .map(|url| url.trim_end_matches('/').to_owned())
             .filter(|url| !url.is_empty() && *url != own.node.url.trim_end_matches('/'))
             .collect();
-        let asked =
-            futures_util::future::join_all(urls.into_iter().map(|url| self.ask(url, detail, pick)));
-        let (answers, trips): (Vec<_>, Vec<_>) = asked.await.into_iter().unzip();
+        let asked = self.ask_with_followers(&own, &urls, detail, pick).await;
+        let (answers, trips): (Vec<_>, Vec<_>) = asked.into_iter().unzip();
         let trips: BTreeMap<String, Duration> = trips.into_iter().flatten().collect();
         // The wait for a silent node may have outlasted this node's role.
         let is_stale = own.is_primary != self.ports.node.is_known_as_primary();
@@ -357,9 +381,12 @@ impl Desk {
         own.releases = (own.releases.take()).or_else(|| self.releases_if(detail.has_databases()));
         let from_primary =
             (detail == Detail::Summary).then(|| summary::trips_of_primary(&own, &answers));
-        let pages = (detail == Detail::Summary).then(|| summary::busiest_pages(&own, &answers));
+        let pages = (detail == Detail::Summary).then(|| pages::busiest_of_all(&own, &answers));
         let mut status = put_together(own, answers, time_ms);
-        status.pages = pages.unwrap_or_default();
+        if let Some(pages) = pages {
+            (status.pages, status.page_gaps) = (pages, pages::gaps(&status));
+        }
+        handoffs::add_outlooks(&mut status);
         status.findings.take_if(|_| !detail.has_findings());
         for row in &mut status.nodes {
             row.round_trip_ms = trips.get(&row.node.id).copied().map(millis);
@@ -399,6 +426,8 @@ impl Desk {
 
 /// An address, and the status of the node there or why there is none.
 type Answer = (String, Result<NodeStatus, String>);
+/// An answer, with the id of its node and the round trip to it.
+type Asked = (Answer, Option<(String, Duration)>);
 
 impl Desk {
     fn members_heard_ms_ago(&self) -> BTreeMap<String, u64> {
@@ -419,26 +448,37 @@ impl Desk {
             .collect()
     }
 
-    /// The kernel measures a stream only up to the first relay. Raft measures the whole way.
+    /// Returns the round trips that Raft and the followers have measured, by id.
+    fn measured_trips(&self) -> BTreeMap<u64, Duration> {
+        let of_members = self.election.iter().flat_map(|e| e.cluster.round_trips());
+        (self
+            .introductions
+            .round_trips()
+            .into_iter()
+            .chain(of_members))
+        .collect()
+    }
+
     fn replicas_seen(&self, only: Option<Vec<DbName>>) -> Vec<ReplicaSeen> {
         let mut replicas = match only {
             Some(names) => self.replicas.list_of(&names),
             None => self.replicas.list(),
         };
-        for (id, trip) in self.election.iter().flat_map(|e| e.cluster.round_trips()) {
-            let of_member = replicas.iter_mut().filter(|replica| replica.node_id == id);
-            of_member.for_each(|replica| replica.round_trip = Some(trip));
+        let measured = self.measured_trips();
+        for replica in &mut replicas {
+            // The kernel measures a stream only up to the first relay, which may be on this machine.
+            let of_kernel = replica.round_trip.filter(|trip| millis(*trip) > 0);
+            replica.round_trip = measured.get(&replica.node_id).copied().or(of_kernel);
         }
-        seen(replicas, self.ports.condition(), Instant::now())
+        let mut all = seen(replicas, self.ports.condition(), Instant::now());
+        for replica in &mut all {
+            replica.introduction = self.introductions.of(&replica.id);
+        }
+        all
     }
 
     /// Asks a node for its status. Also returns its id, and the round trip to it.
-    async fn ask(
-        &self,
-        url: String,
-        detail: Detail,
-        pick: Option<&Pick>,
-    ) -> (Answer, Option<(String, Duration)>) {
+    async fn ask(&self, url: String, detail: Detail, pick: Option<&Pick>) -> Asked {
         let asked = match pick {
             Some(pick) => ask::picked_status(&self.peers, &url, pick).await,
             None => ask::status(&self.peers, &url, detail).await,
@@ -447,10 +487,8 @@ impl Desk {
             Ok(status) => status,
             Err(error) => return ((url, Err(format!("{error:#}"))), None),
         };
-        let known = self.election.iter().flat_map(|e| e.cluster.round_trips());
-        let known = known
-            .into_iter()
-            .find(|(id, _)| show_id(*id) == status.node.id);
+        let mut known = self.measured_trips().into_iter();
+        let known = known.find(|(id, _)| show_id(*id) == status.node.id);
         let trip = match known {
             Some((_, trip)) => Some(trip),
             None => self.peers.round_trip(&url).await.ok(),
@@ -470,6 +508,9 @@ fn seen(replicas: Vec<ReplicaStatus>, condition: &Condition, now: Instant) -> Ve
             id: show_id(r.node_id),
             hostname: r.hostname.clone(),
             is_connected: r.is_connected,
+            connected_for_ms: (r.is_connected)
+                .then(|| millis(now.saturating_duration_since(r.since))),
+            introduction: None,
             illness: condition.illness_of(r.node_id),
             is_draining: condition.is_reported_draining(r.node_id),
             heard_ms_ago: millis(ago(&r)),
@@ -492,6 +533,18 @@ fn seen(replicas: Vec<ReplicaStatus>, condition: &Condition, now: Instant) -> Ve
 struct Found {
     row: NodeRow,
     databases: BTreeMap<String, DbPosition>,
+    database_bytes: BTreeMap<String, u64>,
+}
+
+impl Found {
+    /// Returns a node that has not told its own status.
+    fn unheard(row: NodeRow, databases: &[DbPosition]) -> Found {
+        Found {
+            row,
+            databases: by_name(databases),
+            database_bytes: BTreeMap::new(),
+        }
+    }
 }
 
 fn by_name(databases: &[DbPosition]) -> BTreeMap<String, DbPosition> {
@@ -521,22 +574,7 @@ fn put_together(own: NodeStatus, answers: Vec<Answer>, time_ms: i64) -> Status {
     let primary_id = primary.map(|p| p.node.id.clone());
 
     let mut found = members_of(&heard, newest, primary_id.as_ref(), &answers);
-    // A former primary still lists the replicas that have left it for the new one.
-    let listed = (heard.iter()).flat_map(|s| s.replicas.iter().map(move |replica| (replica, *s)));
-    let mut replicas = Vec::from_iter(listed);
-    replicas.sort_by_key(|(replica, _)| (!replica.is_connected, replica.heard_ms_ago));
-    for (replica, lister) in replicas {
-        match found.get_mut(&replica.id) {
-            // Reached by others, if not from here.
-            Some(known) if known.databases.is_empty() && replica.is_connected => {
-                known.databases = by_name(&replica.databases);
-            }
-            Some(_) => {}
-            None => {
-                found.insert(replica.id.clone(), unlisted(replica, lister));
-            }
-        }
-    }
+    add_replicas(&mut found, &heard);
     for sleeper in primary.iter().flat_map(|it| &it.sleepers) {
         // A voter that sleeps beside a primary is missed.
         let is_known = |it: &Found| it.row.votes || it.row.role != NodeRole::Unreachable;
@@ -548,8 +586,11 @@ fn put_together(own: NodeStatus, answers: Vec<Answer>, time_ms: i64) -> Status {
     rows.sort_by_cached_key(|Found { row, .. }| {
         (row.role, row.node.hostname.clone(), row.node.id.clone())
     });
-    let databases = databases_of(&rows, newest, primary_id.as_deref());
+    let databases = databases::rows(&rows, newest, primary_id.as_deref());
     let mut nodes: Vec<NodeRow> = rows.into_iter().map(|f| f.row).collect();
+    if let Some(primary) = primary {
+        streams::describe(&mut nodes, primary, &databases);
+    }
     for (url, answer) in &answers {
         // Members have rows of their own; a list of peers that is out of date does no harm.
         if answer.is_ok() || newest.voters.is_empty() {
@@ -596,9 +637,30 @@ fn put_together(own: NodeStatus, answers: Vec<Answer>, time_ms: i64) -> Status {
         databases,
         database_counts: None,
         pages: Vec::new(),
+        page_gaps: Vec::new(),
     };
     status.findings = Some(doctor::cluster::check(&status, &heard));
     status
+}
+
+/// Adds the replicas that the nodes list, and their positions where they have not told them.
+fn add_replicas(found: &mut BTreeMap<String, Found>, heard: &[&NodeStatus]) {
+    // A former primary still lists the replicas that have left it for the new one.
+    let listed = (heard.iter()).flat_map(|s| s.replicas.iter().map(move |replica| (replica, *s)));
+    let mut replicas = Vec::from_iter(listed);
+    replicas.sort_by_key(|(replica, _)| (!replica.is_connected, replica.heard_ms_ago));
+    for (replica, lister) in replicas {
+        match found.get_mut(&replica.id) {
+            // Reached by others, if not from here.
+            Some(known) if known.databases.is_empty() && replica.is_connected => {
+                known.databases = by_name(&replica.databases);
+            }
+            Some(_) => {}
+            None => {
+                found.insert(replica.id.clone(), unlisted(replica, lister));
+            }
+        }
+    }
 }
 
 /// Returns the nodes that answered and the members that did not, by id.
@@ -631,9 +693,12 @@ fn members_of(
                 error: None,
                 heard_ms_ago: None,
                 asleep: None,
+                stream: None,
+                handoff: None,
                 facts: status.facts.clone(),
             },
             databases: by_name(&status.databases),
+            database_bytes: status.database_bytes.clone(),
         };
         found.entry(status.node.id.clone()).or_insert(entry);
     }
@@ -643,7 +708,7 @@ fn members_of(
             .find(|(asked, _)| asked == url.trim_end_matches('/'));
         match at {
             Some((_, Err(error))) => error.clone(),
-            Some((_, Ok(other))) => format!("node {} answers there", other.node.id),
+            Some((_, Ok(other))) => format!("another node, {}, answers there", other.node.hostname),
             None => "this node has not heard of it yet".to_owned(),
         }
     };
@@ -653,22 +718,22 @@ fn members_of(
         .map(|m| (m, true))
         .chain(newest.learners.iter().map(|m| (m, false)))
     {
-        found.entry(member.id.clone()).or_insert_with(|| Found {
-            row: NodeRow {
+        found.entry(member.id.clone()).or_insert_with(|| {
+            let row = NodeRow {
                 votes,
                 stands_by: !votes,
                 error: Some(error_of(&member.url)),
                 heard_ms_ago: (newest.members_heard_ms_ago.get(&member.id).copied())
                     .filter(|_| newest.is_primary),
                 ..bare_row(member.clone(), NodeRole::Unreachable)
-            },
-            databases: BTreeMap::new(),
+            };
+            Found::unheard(row, &[])
         });
     }
     found
 }
 
-/// Returns the row of a replica that is not a member, and has no known address.
+/// Returns the row of a replica that is not a member, and has not responded.
 fn unlisted(replica: &ReplicaSeen, lister: &NodeStatus) -> Found {
     // Since an earlier epoch of the lister, the replica may have followed another, or been primary.
     let is_of_this_epoch =
@@ -678,10 +743,11 @@ fn unlisted(replica: &ReplicaSeen, lister: &NodeStatus) -> Found {
         Some(ms) => format!("last heard {} s ago by the primary", ms / 1000),
         None => "not heard since the primary changed".to_owned(),
     };
+    let told = replica.introduction.as_ref();
     let node = Peer {
         id: replica.id.clone(),
         hostname: replica.hostname.clone(),
-        ..Peer::default()
+        ..told.map(|it| it.node.clone()).unwrap_or_default()
     };
     let mut row = match replica.is_connected {
         true => NodeRow {
@@ -695,8 +761,7 @@ fn unlisted(replica: &ReplicaSeen, lister: &NodeStatus) -> Found {
         },
     };
     (row.illness, row.is_draining) = (replica.illness.clone(), replica.is_draining);
-    let databases = by_name(&replica.databases);
-    Found { row, databases }
+    Found::unheard(row, &replica.databases)
 }
 
 fn asleep(sleeper: &litefs_incident::Sleeper, time_ms: i64) -> Found {
@@ -713,8 +778,7 @@ fn asleep(sleeper: &litefs_incident::Sleeper, time_ms: i64) -> Found {
         asleep: Some(sleeper.hours.and(slept_ms, true)),
         ..bare_row(node, NodeRole::Unreachable)
     };
-    let databases = BTreeMap::new();
-    Found { row, databases }
+    Found::unheard(row, &[])
 }
 
 /// Returns the row of a node that has not told its own status.
@@ -760,73 +824,6 @@ fn outsider(
                 Some(row(other.node.clone(), NodeRole::Stranger, version, error))
             }
             _ => None,
-        },
-    }
-}
-
-fn databases_of(rows: &[Found], newest: &NodeStatus, primary: Option<&str>) -> Vec<DbRow> {
-    let names: BTreeSet<&String> = rows.iter().flat_map(|f| f.databases.keys()).collect();
-    let of_primary = rows
-        .iter()
-        .find(|f| Some(f.row.node.id.as_str()) == primary);
-    let row = |name: &String| {
-        let reference = of_primary.and_then(|f| f.databases.get(name));
-        let copies = rows
-            .iter()
-            // The databases of a node that never answered are unknown.
-            .filter(|f| f.row.role != NodeRole::Unreachable || !f.databases.is_empty())
-            .filter(|f| !f.row.is_witness)
-            .map(|f| copy(f, name, reference));
-        DbRow {
-            name: name.clone(),
-            durability: newest
-                .database_durability
-                .get(name)
-                .or(newest.durability.as_ref())
-                .cloned(),
-            copies: copies.collect(),
-        }
-    };
-    // A removed database has a position too, for as long as others may ask for it.
-    let is_there = |db: &DbPosition| {
-        let pos = db.pos.parse::<Pos>();
-        pos.is_ok_and(|pos| pos.post_apply_checksum != Checksum::EMPTY)
-    };
-    let is_listed = |name: &&String| match of_primary.and_then(|f| f.databases.get(*name)) {
-        Some(db) => is_there(db),
-        None => rows
-            .iter()
-            .filter_map(|f| f.databases.get(*name))
-            .any(is_there),
-    };
-    names.into_iter().filter(is_listed).map(row).collect()
-}
-
-fn copy(of: &Found, name: &str, reference: Option<&DbPosition>) -> DbCopy {
-    let have = of.databases.get(name);
-    let pos = |db: &DbPosition| db.pos.parse::<Pos>().ok();
-    let (ours, theirs) = (have.and_then(pos), reference.and_then(pos));
-    let is_caught_up = ours.is_some() && ours == theirs;
-    let lag_ms = match (have, reference) {
-        _ if is_caught_up => Some(0),
-        // Both are of the primary's clock.
-        (Some(have), Some(reference)) if have.committed_ms > 0 && reference.committed_ms > 0 => {
-            let since = reference.committed_ms.saturating_sub(have.committed_ms);
-            let since = u64::try_from(since).unwrap_or(0);
-            // A database that was idle for an hour is not an hour behind.
-            Some(of.row.lag_ms.map_or(since, |at_most| since.min(at_most)))
-        }
-        _ => None,
-    };
-    DbCopy {
-        node: of.row.node.id.clone(),
-        hostname: of.row.node.hostname.clone(),
-        pos: have.map(|db| db.pos.clone()),
-        behind: theirs.map(|t| t.txid.0.saturating_sub(ours.map_or(0, |o| o.txid.0))),
-        lag_ms,
-        differs: match (ours, theirs) {
-            (Some(o), Some(t)) => o.txid == t.txid && o != t,
-            _ => false,
         },
     }
 }

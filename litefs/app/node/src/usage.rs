@@ -27,6 +27,10 @@ impl Start {
         }
     }
 
+    pub(super) fn elapsed_ms(&self) -> u64 {
+        millis(self.at.elapsed())
+    }
+
     /// Returns the usage since this start.
     pub(super) fn usage(&self, ports: &Ports, backups: &Backups, hours: Option<Hours>) -> Usage {
         let backup = backups.destination().ok();
@@ -34,7 +38,7 @@ impl Start {
         let mut usage = Usage {
             started_ms: self.wall_ms,
             hours,
-            counted_ms: millis(self.at.elapsed()),
+            counted_ms: self.elapsed_ms(),
             cpu_count: std::thread::available_parallelism().map_or(1, |count| count.get() as u64),
             memory_bytes: budget::limit(),
             volume_bytes: volume.map_or(0, |it| it.f_blocks.saturating_mul(it.f_frsize)),

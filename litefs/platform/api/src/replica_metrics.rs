@@ -82,6 +82,7 @@ mod tests {
             node_id,
             hostname: name.to_owned(),
             is_connected,
+            since: start,
             heard_at: start + Duration::from_secs(heard_s),
             round_trip: None,
             dbs: HashMap::new(),

@@ -104,6 +104,9 @@ pub struct NodeStatus {
     pub is_changing: bool,
     /// Its databases.
     pub databases: Vec<DbPosition>,
+    /// The size of each of them, by name. Version 0.6.0 does not tell.
+    #[serde(default)]
+    pub database_bytes: BTreeMap<String, u64>,
     /// Of the primary: databases whose commits should wait and do not, until the programs that have
     /// them open open them again.
     #[serde(default)]
@@ -165,7 +168,7 @@ pub struct DbDiverged {
 }
 
 /// A replica as the node that it follows sees it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ReplicaSeen {
     /// Its identity, 16 hex digits.
@@ -174,6 +177,12 @@ pub struct ReplicaSeen {
     pub hostname: String,
     /// Whether it follows now.
     pub is_connected: bool,
+    /// For how long it has followed without a break, in milliseconds. Version 0.6.0 does not tell.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub connected_for_ms: Option<u64>,
+    /// What it has told of itself, if it is no member. The address is empty unless it works.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub introduction: Option<Introduction>,
     /// Why it is ill, if it is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub illness: Option<Illness>,
@@ -187,6 +196,41 @@ pub struct ReplicaSeen {
     pub round_trip_ms: Option<u64>,
     /// What it has acknowledged.
     pub databases: Vec<DbPosition>,
+}
+
+/// The body of `POST /v1/status/introduction`: a replica that is no member describes itself.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Introduction {
+    /// The replica. With a static lease it does not know its address.
+    pub node: Peer,
+    /// The round trip that it has measured to the primary, in milliseconds.
+    pub round_trip_ms: u64,
+}
+
+/// The state of a replica's stream from the primary.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum StreamState {
+    /// It has no stream.
+    Disconnected,
+    /// It has not caught up since its stream began.
+    CatchingUp,
+    /// It has caught up on this stream before.
+    Following,
+    /// The status does not show the state, or a later version has named another.
+    #[serde(other)]
+    Unknown,
+}
+
+/// What would follow a handoff to a member.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct HandoffOutlook {
+    /// Why the member cannot take the role, or would lose it at once.
+    pub obstacle: Option<String>,
+    /// When the role would move on by itself, and how to prevent that.
+    pub next_move: Option<String>,
 }
 
 /// What a node is in its cluster.
@@ -295,6 +339,9 @@ pub struct Status {
     /// With `detail=summary`: the busiest pages of all nodes that respond.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pages: Vec<litefs_rpc::pages::BusyPage>,
+    /// With `detail=summary`: sentences that say which requests `pages` lacks.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub page_gaps: Vec<String>,
 }
 
 impl Status {
@@ -328,6 +375,12 @@ pub struct NodeFacts {
     /// Whether it says that it may be elected.
     #[serde(default)]
     pub candidate: bool,
+    /// Whether it has the section `sleep`, and so may end while it has no clients.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub may_sleep: bool,
+    /// For how long it has run, in milliseconds. Version 0.6.0 does not tell.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub up_ms: Option<u64>,
     /// Its lease, if it takes part in elections.
     #[serde(default)]
     pub lease_length: Option<LeaseLength>,
@@ -457,9 +510,23 @@ pub struct NodeRow {
     /// Of an unreachable node that sleeps: its hours up to now.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub asleep: Option<Hours>,
+    /// Of a replica that responds while a primary does: the state of its stream.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stream: Option<StreamState>,
+    /// Of a member that responds, and stores databases: what would follow a handoff to it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub handoff: Option<HandoffOutlook>,
     /// The fields that it has told. They are empty if it was not heard.
     #[serde(flatten)]
     pub facts: NodeFacts,
+}
+
+impl NodeRow {
+    /// Returns whether the node has told its own status.
+    #[must_use]
+    pub fn has_responded(&self) -> bool {
+        self.protection.is_some()
+    }
 }
 
 /// A database on all nodes.
@@ -470,6 +537,9 @@ pub struct DbRow {
     pub name: String,
     /// When commits of it return.
     pub durability: Option<String>,
+    /// Its size on the primary, or without one that of the newest copy, if a node tells.
+    #[serde(default)]
+    pub bytes: Option<u64>,
     /// Where it is, in the order of the nodes.
     pub copies: Vec<DbCopy>,
 }

@@ -27,6 +27,9 @@ pub struct DbCounts {
     pub matching: usize,
     /// Those with commits that a connected replica has not acknowledged.
     pub behind: usize,
+    /// The size of all. Version 0.6.0 does not tell.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bytes: Option<u64>,
 }
 
 /// Some databases, by the CRC-32 of their names, which keeps a query short. A collision only adds

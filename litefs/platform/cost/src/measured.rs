@@ -135,8 +135,8 @@ impl<'a> Sample<'a> {
         }));
         notes.extend(silent(true).map(|names| {
             format!(
-                "Followers do not tell their machines and regions, so these count like the \
-                 primary's: {names}. Their traffic is counted."
+                "These followers were not asked, so their machines count like the primary's: \
+                 {names}. Their traffic is counted."
             )
         }));
         let sleepers = self.nodes.iter().filter_map(|node| {

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use crate::checks::{self, Check};
 use crate::{Finding, releases, some_of};
 use litefs_api::releases::stands_aside;
-use litefs_api::status::{LeaseType, NodeRole, NodeRow, Status, label};
+use litefs_api::status::{LeaseType, NodeRole, NodeRow, Status, StreamState, label};
 use litefs_api::verdict::{Problem, State};
 use litefs_base::entries::{LONG_SETUP, NEVER_ENDS, Phase};
 use litefs_base::illness::{Cause, Hold, STEADY};
@@ -439,7 +439,15 @@ fn lagging<'a>(status: &Status, row: &'a NodeRow) -> Option<Found<'a>> {
         |ms: &u64| *ms >= BEHIND_MS && row.role != NodeRole::Unreachable && !has_ill_disk;
     let seconds = lag_ms(status, row).filter(is_behind)? / 1000;
     let what = format!("{} is up to {seconds} s behind", name(row));
-    let advice = "end long read transactions on it, and check its disk and its link";
+    let advice = match row.stream {
+        Some(StreamState::CatchingUp) => {
+            "it is catching up after a start or a break, so wait. If that does not end, see its log"
+        }
+        Some(StreamState::Disconnected) => {
+            "it has no stream from the primary, so check its link, and see its log"
+        }
+        _ => "end long read transactions on it, and check its disk and its link",
+    };
     let found = Found::new("lagging", what, advice).on(&[row]);
     Some(found.checked_as(checks::LAGGING))
 }
@@ -597,8 +605,7 @@ fn notes(status: &Status) -> Vec<Found<'_>> {
         "Run `litefs doctor` for the cause",
         rows(status, |row| row.misses_writes && !row.has_unreadable_write),
     );
-    // Only a node that has responded has a protection.
-    let is_untold = |it: &NodeRow| it.protection.is_some() && it.diverged.is_none();
+    let is_untold = |it: &NodeRow| it.has_responded() && it.diverged.is_none();
     note(
         "diverged-unknown",
         "nodes that are starting do not report diverged transactions:",

@@ -102,6 +102,8 @@ pub struct ReplicaStatus {
     pub hostname: String,
     /// Whether it follows now.
     pub is_connected: bool,
+    /// When its stream began. If it does not follow now, when it was last heard from.
+    pub since: Instant,
     /// When it was last heard from.
     pub heard_at: Instant,
     /// The shortest round trip of its connection.
@@ -183,6 +185,7 @@ impl Replicas {
                 node_id: *node_id,
                 hostname: entry.hostname.clone(),
                 is_connected: entry.connection.is_some(),
+                since: entry.since,
                 heard_at: entry.heard_at,
                 round_trip: entry.round_trip,
                 dbs: copy(&entry.dbs),

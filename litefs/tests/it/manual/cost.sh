@@ -29,7 +29,9 @@ litefs run --promote -- sqlite3 litefs/app.db 'create table t(v); insert into t 
 for mount in mnt1 mnt3 mnt4; do eventually prints 1000000 sql $mount/app.db 'select length(v) from t'; done
 block cost.md '--window 10m' 's/10m/1s/' >reports
 [ "$(grep -c 'too short a sample' reports)" = 2 ]
-grep -E '^note: Followers.* node4' reports
+# The follower is in no list of peers, and tells its machine all the same.
+is_asked() { ! litefs cost | grep 'were not asked'; }
+eventually is_asked
 # The row went to three replicas before the window, and not during it.
 counted='report["month"]["bytesWithinRegions"] / 2592000 * report["measuredSeconds"]'
 [ "$(litefs cost --json | field "len(report['nodes']), $counted > 1.5e6")" = '4 True' ]

@@ -1,6 +1,8 @@
-//! The table of databases, with the position of each on each node.
+//! The table of databases, with the size of each, and its position on each node.
 
 use std::collections::BTreeSet;
+
+use indicatif::HumanBytes;
 
 use super::View;
 use crate::table::table_without;
@@ -27,14 +29,28 @@ pub(super) fn show_databases(status: &Status, view: View) -> String {
     let table = (!listed.is_empty()).then(|| table_of(&listed, status, view));
     format!(
         "{}{level_count} of {count} databases are level on all nodes that answer; `litefs status \
-         --all` lists every database\n",
-        table.unwrap_or_default()
+         --all` lists every database\n{}",
+        table.unwrap_or_default(),
+        sizes(&status.databases).unwrap_or_default()
     )
+}
+
+/// Returns a line with the size of all databases and of the largest, if each is known.
+fn sizes(databases: &[DbRow]) -> Option<String> {
+    let all = HumanBytes(databases.iter().map(|db| db.bytes).sum::<Option<u64>>()?);
+    let largest = databases.iter().max_by_key(|db| db.bytes)?;
+    let (name, size) = (&largest.name, HumanBytes(largest.bytes?));
+    Some(format!(
+        "they hold {all}, and the largest is {name} with {size}\n"
+    ))
 }
 
 fn table_of(databases: &[&DbRow], status: &Status, view: View) -> String {
     let mut rows = Vec::new();
     for db in databases {
+        let size = db
+            .bytes
+            .map_or_else(|| "-".to_owned(), |it| HumanBytes(it).to_string());
         for (i, copy) in db.copies.iter().enumerate() {
             let first = |text: &str| match i {
                 0 => text.to_owned(),
@@ -51,6 +67,7 @@ fn table_of(databases: &[&DbRow], status: &Status, view: View) -> String {
                 txid.to_owned(),
                 checksum.to_owned(),
                 standing(copy, status),
+                first(&size),
             ]);
         }
     }
@@ -61,6 +78,7 @@ fn table_of(databases: &[&DbRow], status: &Status, view: View) -> String {
         "TXID",
         "CHECKSUM",
         "BEHIND",
+        "SIZE",
     ];
     let hidden: &[&str] = match view.is_wide {
         true => &[],

@@ -48,6 +48,9 @@ pub(super) fn home(status: &Status, home: &Home) -> String {
         _ if candidates().any(|row| Some(row.node.priority) > priority) => {
             " (lease.priority overrules it)"
         }
+        _ if candidates().any(|row| row.programs.iter().any(|entry| entry.if_primary)) => {
+            " (the role returns at the next deploy, or by `litefs promote` there)"
+        }
         _ => " (the role returns after a minute without a change, if the release is the same)",
     };
     format!("{}{note}", home.region)

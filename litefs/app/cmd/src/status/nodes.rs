@@ -112,6 +112,13 @@ fn remarks(status: &Status) -> String {
                 label(&row.node)
             ));
         }
+        if row.role == NodeRole::Follower && !row.has_responded() {
+            out.push_str(&format!(
+                "not asked: {} follows the primary, but this node does not reach it; run `litefs \
+                 status` there for its own problems\n",
+                label(&row.node)
+            ));
+        }
         for db in &row.replaced {
             out.push_str(&format!(
                 "not replicated: {db} on {}, where the file is not a whole SQLite database: its \

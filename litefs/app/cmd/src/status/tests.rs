@@ -47,8 +47,8 @@ n1    primary  http://n1:20202  iad     0         1        0000000000000001  0 m
 n3    voter    http://n3:20202  iad     0         1        0000000000000003  0 ms  -         <1 ms
 n2    voter    http://n2:20202  fra     0         1        0000000000000002  0 ms  -         86 ms
 
-DATABASE  DURABILITY  NODE  TXID              CHECKSUM          BEHIND
-a.db      async       n1    0000000000000007  8000000000000000  primary
+DATABASE  DURABILITY  NODE  TXID              CHECKSUM          BEHIND       SIZE
+a.db      async       n1    0000000000000007  8000000000000000  primary      8.00 KiB
                       n2    0000000000000007  8000000000000000  3 tx, 12 ms
                       n3    0000000000000007  8000000000000000  level
 ";
@@ -69,8 +69,8 @@ n1    primary  iad     0 ms  3.00 GiB  -
 n3    voter    iad     0 ms  -         <1 ms
 n2    voter    fra     0 ms  -         86 ms
 
-DATABASE  DURABILITY  NODE  BEHIND
-a.db      async       n1    primary
+DATABASE  DURABILITY  NODE  BEHIND       SIZE
+a.db      async       n1    primary      8.00 KiB
                       n2    3 tx, 12 ms
                       n3    level
 ";
@@ -115,12 +115,15 @@ fn of_many_databases_only_those_that_need_attention_are_listed() {
         status.databases.push(level);
     }
     status.databases[0].copies[1].behind = Some(3);
+    status.databases[0].bytes = Some(1 << 20);
     let short = text(&status, false);
+    let sizes = "\nthey hold 1.78 MiB, and the largest is a.db with 1.00 MiB\n";
+    assert!(short.contains(sizes), "{short}");
     assert!(short.contains("\na.db ") && !short.contains("tenant"));
     assert!(short.contains("100 of 101 databases are level"), "{short}");
     assert_eq!(text(&status, true).matches("tenant").count(), 100);
     status.nodes[1].diverged = Some(vec![kept("tenant7.db", Some(1), 1)]);
-    assert!(text(&status, false).contains("BEHIND\ntenant7.db "));
+    assert!(text(&status, false).contains("SIZE\ntenant7.db "));
 }
 
 #[test]

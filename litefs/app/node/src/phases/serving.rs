@@ -233,6 +233,7 @@ impl Serving {
         let sender = &server.streams.for_replicas;
         let feeds = Feeds::new(store.clone(), node.memory.for_feeds());
         let reading = desk.clone().keep_reading();
+        let introducing = desk.clone().keep_introducing();
         let drain = Drain::new(ports, &desk, &front, &joined.borrower);
         let handlers = Handlers {
             server: &server,
@@ -273,6 +274,7 @@ impl Serving {
         let condition = ports.condition().clone();
         tasks.spawn(output_watch::run(front.clone(), store.clone(), condition));
         tasks.spawn(reading);
+        tasks.spawn(introducing);
         tasks.spawn(recorder.clone().watch_pages(front.clone()));
         tasks.spawn(sleeper.clone().run());
         Serving {

@@ -8,9 +8,9 @@ use axum::response::{IntoResponse, Response};
 use serde::Deserialize;
 
 use crate::status::Desk;
-use litefs_api::status::Detail;
+use litefs_api::status::{Detail, Introduction};
 use litefs_rpc::error::NodeError;
-use litefs_rpc::routes::{Kind, Need, Route, Table};
+use litefs_rpc::routes::{Content, Kind, Need, Route, Table};
 
 /// Declares the route.
 pub(super) fn routes(node: Option<Arc<Desk>>) -> Table {
@@ -32,7 +32,18 @@ pub(super) fn routes(node: Option<Arc<Desk>>) -> Table {
         .optional("choice", "for internal use")
         .optional("pick", "for internal use")
         .to(status);
-    Table::new(node, [route])
+    let introduction = Route::post("/v1/status/introduction", Need::Node, Kind::Report)
+        .does("tells the primary the region and the address of a replica that is no member")
+        .takes(Content::Json)
+        .to(introduce);
+    Table::new(node, [route, introduction])
+}
+
+async fn introduce(
+    State(node): State<Arc<Desk>>,
+    Json(introduction): Json<Introduction>,
+) -> Result<Json<bool>, NodeError> {
+    node.take_introduction(introduction).await.map(Json)
 }
 
 #[derive(Deserialize)]

@@ -9,12 +9,11 @@ use std::sync::atomic::Ordering;
 
 use litefs_ltx::Checksum;
 
-use super::{Answer, Desk};
+use super::{Answer, Desk, size_of_db};
 use crate::ask;
 use litefs_api::status::{DbCopy, Detail, NodeStatus, Status};
 use litefs_api::summary::{Choice, Counters, DbCounts, Pick, is_match};
 use litefs_base::DbName;
-use litefs_rpc::pages::{BusyPage, busiest};
 
 /// Up to so many databases, a summary is made of all.
 const MAX_WHOLE_COUNT: usize = 100;
@@ -26,6 +25,7 @@ struct Candidate {
     name: DbName,
     txid: u64,
     committed_ms: i64,
+    bytes: u64,
     /// The most transactions of it that a connected replica lacks.
     behind_count: u64,
 }
@@ -53,14 +53,15 @@ impl Desk {
     }
 
     pub(crate) fn choose(&self, text: &str) -> Choice {
-        let all = self.ports.store.all();
-        let published = all.iter().map(|db| (db.name(), db.published()));
+        let all = self.databases(|_| true);
+        let published = all.iter().map(|db| (db, db.published()));
         let mut candidates: Vec<Candidate> = published
             .filter(|(_, at)| at.pos.txid.0 > 0 && at.pos.post_apply_checksum != Checksum::EMPTY)
-            .map(|(name, at)| Candidate {
-                name: name.clone(),
+            .map(|(db, at)| Candidate {
+                name: db.name().clone(),
                 txid: at.pos.txid.0,
                 committed_ms: at.timestamp_ms,
+                bytes: size_of_db(db),
                 behind_count: 0,
             })
             .collect();
@@ -75,13 +76,6 @@ impl Desk {
             .map(|(db, level)| (litefs_config::show_durability(*level), db.as_str()))
             .collect();
         choose(&candidates, text, by_level.into_values())
-    }
-
-    pub(super) fn own_pages(&self, detail: Detail) -> Vec<BusyPage> {
-        match detail.has_findings() {
-            true => self.front.busiest_pages(),
-            false => Vec::new(),
-        }
     }
 
     pub(super) fn counters(&self) -> Counters {
@@ -116,6 +110,7 @@ fn choose<'a>(all: &'a [Candidate], text: &str, also: impl Iterator<Item = &'a s
     names.extend(first(&behind, |db| -i128::from(db.committed_ms)));
     // A node that has lost its stream lacks the newest commits.
     names.extend(first(&Vec::from_iter(all), |db| db.committed_ms.into()));
+    names.extend(first(&Vec::from_iter(all), |db| db.bytes.into()));
     // A name that was typed in full must show, however many others contain it.
     names.extend(first(&matching, |db| -(db.name.as_str().len() as i128)));
     Choice {
@@ -124,18 +119,9 @@ fn choose<'a>(all: &'a [Candidate], text: &str, also: impl Iterator<Item = &'a s
             all: all.len(),
             matching: matching.len(),
             behind: behind.len(),
+            bytes: Some(all.iter().map(|db| db.bytes).sum()),
         },
     }
-}
-
-/// Adds up the pages of all nodes. A node may have responded at two addresses.
-pub(super) fn busiest_pages(own: &NodeStatus, answers: &[Answer]) -> Vec<BusyPage> {
-    let heard = answers.iter().filter_map(|(_, it)| it.as_ref().ok());
-    let ours = heard
-        .filter(|it| it.cluster_id == own.cluster_id)
-        .chain([own]);
-    let by_node = BTreeMap::from_iter(ours.map(|it| (&it.node.id, &it.pages)));
-    busiest(by_node.into_values().flatten().cloned())
 }
 
 /// Returns the round trips from the primary to its replicas in milliseconds, by id.
@@ -157,6 +143,7 @@ mod tests {
             name: format!("{no}.db").parse().unwrap(),
             txid: 1000,
             committed_ms: no,
+            bytes: 4096,
             behind_count: 0,
         };
         (0..count).map(candidate).collect()
@@ -172,14 +159,18 @@ mod tests {
         let mut all = candidates(10_000);
         all[5000..].iter_mut().for_each(|db| db.behind_count = 2);
         (all[777].behind_count, all[7777].behind_count) = (1, 500);
+        all[3333].bytes += 1;
         let choice = choose(&all, "12.DB", ["4000.db"].into_iter());
         let counts = choice.counts;
         assert_eq!((counts.all, counts.matching), (10_000, 100));
         assert_eq!(counts.behind, 5001);
+        assert_eq!(counts.bytes, Some(40_960_001));
         let pick = choice.pick.unwrap();
-        for name in ["777.db", "7777.db", "9999.db", "12.db", "4000.db"] {
+        for name in [
+            "777.db", "7777.db", "9999.db", "12.db", "4000.db", "3333.db",
+        ] {
             assert!(pick.has(name), "{name}");
         }
-        assert!(all.iter().filter(|db| pick.has(db.name.as_str())).count() <= 101);
+        assert!(all.iter().filter(|db| pick.has(db.name.as_str())).count() <= 126);
     }
 }

@@ -42,6 +42,7 @@ fn node(n: u64, databases: &[(&str, u64, i64)]) -> NodeStatus {
         learners: Vec::new(),
         is_changing: false,
         databases: databases.iter().map(standing).collect(),
+        database_bytes: (databases.iter().map(|db| (db.0.to_owned(), db.1 * 4096))).collect(),
         unheld: Vec::new(),
         replicas: Vec::new(),
         rivals: Vec::new(),
@@ -173,6 +174,7 @@ fn followers_are_known_from_the_primary_and_strangers_are_named() {
         is_draining: false,
         heard_ms_ago: 61_000,
         databases: node(n, &[("a.db", 8, 0)]).databases,
+        ..ReplicaSeen::default()
     };
     own.replicas = vec![seen(7, true), seen(8, false)];
     let stranger = NodeStatus {
@@ -207,7 +209,7 @@ fn a_departed_node_is_not_silent_since_it_followed_in_an_earlier_epoch() {
             illness: None,
             is_draining: false,
             heard_ms_ago: 61_000,
-            databases: Vec::new(),
+            ..ReplicaSeen::default()
         }];
         let mut rows = put_together(lister, Vec::new()).nodes.into_iter();
         (rows.find(|row| row.node.id == show_id(8)).unwrap()).heard_ms_ago
@@ -229,7 +231,7 @@ fn a_follower_that_left_the_former_primary_for_the_new_one_is_a_follower() {
             is_draining: false,
             heard_ms_ago: 0,
             round_trip_ms: Some(201),
-            databases: Vec::new(),
+            ..ReplicaSeen::default()
         }],
         ..status
     };
@@ -273,4 +275,52 @@ fn the_shared_fields_stand_at_the_top_of_a_status_and_of_its_row() {
     assert_eq!(of_row["lagMs"], 7);
     assert_eq!(serde_json::from_value::<NodeStatus>(of_own).unwrap(), own);
     assert_eq!(serde_json::from_value::<NodeRow>(of_row).unwrap(), row);
+}
+
+#[test]
+fn a_size_is_that_of_the_primarys_position_or_else_of_the_newest() {
+    let size = |own: NodeStatus, other: NodeStatus| {
+        put_together(own, vec![(named(1).url, Ok(other))]).databases[0].bytes
+    };
+    let at = |txid| [("a.db", txid, 1)];
+    assert_eq!(size(node(2, &at(9)), primary(1, &at(12))), Some(12 * 4096));
+    assert_eq!(size(node(2, &at(9)), node(1, &at(17))), Some(17 * 4096));
+    let mut released = serde_json::json!(primary(1, &at(12)));
+    released.as_object_mut().unwrap().remove("databaseBytes");
+    let released: NodeStatus = serde_json::from_value(released).unwrap();
+    assert_eq!(size(node(2, &at(12)), released.clone()), Some(12 * 4096));
+    assert_eq!(size(node(2, &at(9)), released), None);
+}
+
+#[test]
+fn a_follower_that_does_not_respond_has_its_region_and_a_lag_only_if_it_has_everything() {
+    for (txid, lag_ms) in [(9, Some(0)), (8, None)] {
+        let mut own = primary(1, &[("a.db", 9, 1)]);
+        let mut introduction = litefs_api::status::Introduction::default();
+        introduction.node.region = "syd".to_owned();
+        own.replicas = vec![ReplicaSeen {
+            id: show_id(9),
+            is_connected: true,
+            introduction: Some(introduction),
+            databases: node(9, &[("a.db", txid, 0)]).databases,
+            ..ReplicaSeen::default()
+        }];
+        let row = &put_together(own, Vec::new()).nodes[1];
+        assert_eq!((row.node.region.as_str(), row.lag_ms), ("syd", lag_ms));
+    }
+}
+
+#[test]
+fn the_pages_name_the_nodes_whose_counts_they_lack() {
+    let gaps = |up_ms, third: Result<NodeStatus, String>| {
+        let mut other = node(2, &[]);
+        other.facts.up_ms = Some(up_ms);
+        let answers = vec![(named(2).url, Ok(other)), (named(3).url, third)];
+        pages::gaps(&put_together(primary(1, &[]), answers)).join(" ")
+    };
+    assert_eq!(gaps(1_800_000, Ok(node(3, &[]))), "");
+    let said = gaps(12_000, Err("connection refused".to_owned()));
+    let expected = "The counts of these nodes are missing: node3. These nodes count only since \
+                    their start: node2 (12.0 s ago).";
+    assert_eq!(said, expected);
 }

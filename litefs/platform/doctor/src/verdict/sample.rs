@@ -60,6 +60,7 @@ pub fn healthy() -> Status {
         databases: vec![DbRow {
             name: "a.db".to_owned(),
             durability: Some("async".to_owned()),
+            bytes: Some(8192),
             copies: (1..=3).map(copy).collect(),
         }],
         ..Status::default()

@@ -1,7 +1,7 @@
 use super::sample::{NOW_MS, healthy, kept, row, silence};
 use super::*;
 use litefs_api::backup::BackupStatus;
-use litefs_api::status::{DbDiverged, LeaseLength, NodeRole, NodeRow};
+use litefs_api::status::{DbDiverged, LeaseLength, NodeRole, NodeRow, StreamState};
 use litefs_base::illness::{Cause, HeldOutput, Hold, Illness};
 use litefs_rpc::Protection;
 
@@ -95,7 +95,9 @@ fn each_fault_gives_its_state_and_its_problems_with_the_worst_first() {
         ),
         (|s| s.nodes[0].damaged = [("a.db".into(), 2)].into(), Degraded, "damaged-pages", "a.db has 2 damaged page(s) on n1"),
         (|s| lag(s, 4999), Healthy, "", ""),
-        (|s| lag(s, 5000), Degraded, "lagging", "n2 is up to 5 s behind"),
+        (|s| lag(s, 5000), Degraded, "lagging", "n2 is up to 5 s behind: end long read"),
+        (|s| { lag(s, 5000); s.nodes[1].stream = Some(StreamState::CatchingUp) }, Degraded, "lagging", "behind: it is catching up"),
+        (|s| { lag(s, 5000); s.nodes[1].stream = Some(StreamState::Disconnected) }, Degraded, "lagging", "behind: it has no stream"),
         (|s| s.nodes[1].local = vec!["b.db".into()], Degraded, "not-replicated", "of n2: b.db: the file was copied"),
         (fail_backup, Degraded, "backup", "the backup has a problem: the bucket is gone"),
         (|s| s.rivals = vec!["a rival".into()], Degraded, "other-cluster", "a rival"),
