@@ -1,8 +1,9 @@
 // The backup, and the databases with the copies that have not caught up.
 
-import { backupButton } from "./actions.js";
+import { backupButton, isOfFiles } from "./actions.js";
 import { badge, card, empty, facts, h, prose, searchField, table } from "./dom.js";
-import { ago, count, duration, number, time } from "./format.js";
+import { ago, bytes, count, duration, number, time } from "./format.js";
+import { lagInWords } from "./nodes.js";
 
 /** @import { Backup, Copy, Database, State, Status } from "./types.js" */
 
@@ -14,6 +15,12 @@ export function backupInWords(backup) {
   if (backup.problem) return "has a problem";
   if (backup.isStarting) return "starting";
   return backup.waitingCount === 0 ? "up to date" : `${duration(backup.behindMs)} behind`;
+}
+
+/** @param {Backup} backup */
+function backupTone({ problem, isStarting, waitingCount }) {
+  if (problem) return "bad";
+  return isStarting || waitingCount > 0 ? "plain" : "good";
 }
 
 /** @param {State} state @param {Status} status */
@@ -33,7 +40,7 @@ function backupCard(state, status) {
     backupButton(state, status),
     backup.problem && h("p.advice.bad", {}, prose(backup.problem)),
     facts([
-      ["State", badge(backup.problem ? "bad" : "good", backupInWords(backup))],
+      ["State", badge(backupTone(backup), backupInWords(backup))],
       ["Place", h("code", {}, backup.url)],
       ["Databases", `${number(backup.databaseCount)}, ${number(backup.waitingCount)} waiting`],
       ["Last upload", when(backup.uploadedMs)],
@@ -60,26 +67,37 @@ function row(status, db) {
   others.sort((a, b) => (b.behind ?? 0) - (a.behind ?? 0));
   const problems = status.verdict.problems.filter((problem) => problem.databases.includes(db.name));
   const pos = db.copies.find((copy) => copy.node === status.primary)?.pos;
+  const hasReplicas = status.nodes.some((node) => lagInWords(node));
   return [
     [
       h("strong", {}, db.name),
+      isOfFiles(db) && badge("plain", "replicated files"),
       [...new Set(problems.map((it) => it.kind))].map((kind) => badge("warn", kind)),
     ],
+    db.bytes == null ? "unknown" : bytes(db.bytes),
     db.durability ?? "async",
-    pos ? h("code", {}, pos) : "–",
     others.length
       ? [
           others.slice(0, MAX_COPY_COUNT).map(standing),
           others.length > MAX_COPY_COUNT && ` and ${others.length - MAX_COPY_COUNT} more`,
         ]
-      : badge("good", "caught up"),
+      : hasReplicas
+        ? badge("good", "caught up")
+        : "none",
+    pos ? h("code.muted", {}, pos) : "–",
   ];
 }
 
 /** @param {State} state @param {Status} status */
 export function databasesView(state, status) {
   const { databases, databaseCounts: counts } = status;
-  const headings = ["Database", "Durability", "Position on the primary", "Replicas that answer"];
+  const headings = [
+    "Database",
+    "Size",
+    "Durability",
+    "Replicas that answer",
+    "Position on the primary",
+  ];
   const none = counts.all ? "No database has such a name." : "No program has made a database yet.";
   const part = `${number(databases.length)} of ${count(counts.matching, "database")}`;
   return [
@@ -97,7 +115,7 @@ export function databasesView(state, status) {
         h(
           "p.foot",
           {},
-          `These are ${part}, with those furthest behind and written last. Search for any other.`,
+          `These are ${part}, with the largest, those furthest behind and those written last. Search for any other.`,
         ),
     ),
   ];

@@ -2,8 +2,16 @@
 
 import { badge, card, empty, facts, h, searchField } from "./dom.js";
 import { findingsCard, problemList } from "./findings.js";
-import { bytes, clock, duration, time } from "./format.js";
-import { lagOf, nameOf, nodeWith, problemsOf, roleBadge } from "./nodes.js";
+import { bytes, clock, time } from "./format.js";
+import {
+  isUnasked,
+  lagInWords,
+  nameOf,
+  nodeWith,
+  problemsOf,
+  roleBadge,
+  withNames,
+} from "./nodes.js";
 import { releaseOf } from "./releases.js";
 import { programsCard } from "./traffic.js";
 
@@ -14,6 +22,9 @@ const MAX_LINE_COUNT = 1000;
 /** The colours and cursor movements of terminals (ECMA-48, section 5.4). */
 // biome-ignore lint/suspicious/noControlCharactersInRegex: such a sequence begins with ESC.
 const CONTROL_SEQUENCE = /\x1b\[[0-?]*[ -/]*[@-~]/g;
+
+const UNASKED =
+  "This node follows the primary, but was not reached. Its own dashboard shows the rest.";
 
 /** @type {Record<string, (line: Line) => boolean>} */
 const SOURCES = {
@@ -32,25 +43,24 @@ export function appended(before, more) {
   return { ...more, lines: [...newest(true), ...newest(false)].sort((a, b) => a.no - b.no) };
 }
 
+/** @param {NodeRow} node */
+function condition(node) {
+  if (node.illness) return badge("bad", "ill");
+  if (node.asleep) return badge("plain", "asleep");
+  if (node.role === "unreachable" || node.role === "stranger") return badge("bad", node.role);
+  return isUnasked(node) ? badge("plain", "unknown") : badge("good", "well");
+}
+
 /** @param {State} state @param {Status} status @param {NodeRow} node */
 function checks({ logs }, status, node) {
-  const [lagMs, health] = [lagOf(node), !logs.error && logs.value?.health];
-  // Of a replica without a known address, the status has only what the primary sees.
-  const isHeard = node.role !== "unreachable" && node.role !== "stranger";
+  const health = !logs.error && !node.asleep && logs.value?.health;
   return card(
     "Health",
     null,
     facts([
-      [
-        "Node",
-        node.illness
-          ? badge("bad", "ill")
-          : isHeard
-            ? badge("good", "well")
-            : badge(node.asleep ? "plain" : "bad", node.asleep ? "asleep" : node.role),
-      ],
+      ["Node", condition(node)],
       ["Proxy's health check", health && badge(health === "OK" ? "good" : "bad", health)],
-      ["Lag", lagMs !== null && duration(lagMs)],
+      ["Lag", lagInWords(node)],
       ["Free disk", node.freeBytes !== undefined && bytes(node.freeBytes)],
       [
         "Replicated files",
@@ -63,12 +73,15 @@ function checks({ logs }, status, node) {
       ["Id", h("code", {}, node.id)],
     ]),
     node.error && h("p.advice.bad", {}, node.error),
+    isUnasked(node) && h("p.advice", {}, UNASKED),
     problemList(problemsOf(status, node), status.timeMs),
   );
 }
 
-/** @param {State} state */
-function logCard({ logs: { value, error }, role, search, logSource }) {
+/** @param {State} state @param {Status} status @param {NodeRow} node */
+function logCard({ logs: { value, error }, role, search, logSource }, status, node) {
+  if (node.asleep)
+    return card("Log", null, empty("This node is asleep. It begins a new log when it wakes."));
   if (role === "local") {
     return card(
       "Log",
@@ -117,7 +130,7 @@ function logCard({ logs: { value, error }, role, search, logSource }) {
       { id: "log", tabindex: 0, role: "log", "aria-live": "off" },
       rows.length ? rows : empty(value || error ? "No lines." : "Loading…"),
     ),
-    error && h("p.advice.bad", {}, `No new lines: ${error}.`),
+    error && h("p.advice.bad", {}, `No new lines: ${withNames(status, error)}.`),
     h("p.foot", {}, "The newest lines since the node's start, in UTC. ", missing),
   );
 }
@@ -131,7 +144,7 @@ export function nodeView(state, status, id) {
     h("div.title", {}, h("h1", {}, nameOf(node)), roleBadge(node)),
     checks(state, status, node),
     programsCard(node),
-    logCard(state),
+    logCard(state, status, node),
     findings.length > 0 && findingsCard(findings),
   ];
 }

@@ -1,17 +1,20 @@
 // Keeps the state, asks the node for news, and draws the view that the address names.
 
-import { backUp, copyPostmortem, dismiss, handOver } from "./actions.js";
+import { backUp, copyPostmortem, dismiss } from "./actions.js";
 import { explain, get, poll } from "./api.js";
 import { frameOf, GAP_MS, LONGEST_SPAN_MS, pastFrames } from "./charts.js";
 import { databasesView } from "./databases.js";
+import { dialog, drawOutcome } from "./dialog.js";
 import { badge, byId, empty, h, patch } from "./dom.js";
 import { findingsCard } from "./findings.js";
 import { clock } from "./format.js";
+import { handOver } from "./handoff.js";
 import { incidentsCard, incidentView } from "./incidents.js";
 import { appended, nodeView } from "./logs.js";
 import { nameOf, nodesView, nodeWith } from "./nodes.js";
 import { headline, overview, TONES, unknownBanner } from "./overview.js";
 import { pagesView } from "./pages.js";
+import { restoreTheme, switchTheme } from "./theme.js";
 
 /** @import { Child, State, Status } from "./types.js" */
 
@@ -95,6 +98,7 @@ function draw() {
     ),
   ]);
   if (isFollowing) document.getElementById("log")?.scrollTo(0, 1e9);
+  drawOutcome();
 }
 
 /** Puts the nodes' own readings before a status. @param {number} untilMs */
@@ -114,6 +118,7 @@ const askStatus = poll(2000, async () => {
   try {
     state.role ??= (await (await get("v1/role")).json()).role;
     const db = place().view === "databases" ? state.search.trim() : "";
+    const askedAt = performance.now();
     /** @type {Status} */
     const status = await (await get("v1/status", { detail: "summary", db })).json();
     const recent = state.frames.filter((frame) => status.timeMs - frame.timeMs < LONGEST_SPAN_MS);
@@ -121,7 +126,7 @@ const askStatus = poll(2000, async () => {
     // A search or a change of the view asks early, and a rate over a moment would jump.
     if (pauseMs >= 1000) state.frames = [...recent, frameOf(status)];
     if (pauseMs >= GAP_MS) askHistory(status.timeMs);
-    state.status = { value: status };
+    state.status = { value: status, askedAt };
   } catch (error) {
     state.status.error = explain(error);
   }
@@ -141,7 +146,8 @@ const askIncidents = poll(5000, async () => {
 const askLogs = poll(2000, async () => {
   // A change of the view replaces `state.logs`, so a late response cannot reach another node's view.
   const [{ view, id }, logs] = [place(), state.logs];
-  if (view !== "nodes" || !id || state.role === "local") return;
+  const isAsleep = state.status.value && nodeWith(state.status.value, id)?.asleep;
+  if (view !== "nodes" || !id || state.role === "local" || isAsleep) return;
   try {
     const after = `${logs.value?.lines.at(-1)?.no ?? 0}`;
     logs.value = appended(logs.value, await (await get("v1/logs", { node: id, after })).json());
@@ -157,14 +163,6 @@ function navigate() {
   byId("view").replaceChildren();
   draw();
   for (const ask of [askStatus, askIncidents, askLogs]) ask();
-}
-
-function switchTheme() {
-  const { dataset } = document.documentElement;
-  const isDark = dataset.theme
-    ? dataset.theme === "dark"
-    : matchMedia("(prefers-color-scheme: dark)").matches;
-  dataset.theme = isDark ? "light" : "dark";
 }
 
 addEventListener("hashchange", () => {
@@ -208,5 +206,6 @@ addEventListener("keydown", (event) => {
   }
 });
 
-for (const ask of [askStatus, askIncidents]) byId("dialog").addEventListener("close", ask);
+for (const ask of [askStatus, askIncidents]) dialog.addEventListener("done", ask);
+restoreTheme();
 navigate();

@@ -25,6 +25,25 @@ export function lagOf(node) {
   return node.isWitness || node.role === "unreachable" ? null : node.lagMs;
 }
 
+/** Returns a replica's lag in words, or nothing if the node has none. @param {NodeRow} node */
+export function lagInWords(node) {
+  if (node.isWitness || !["voter", "follower"].includes(node.role)) return null;
+  return node.lagMs === null ? "unknown" : duration(node.lagMs);
+}
+
+/** Returns whether a node follows, and has not told its own status. @param {NodeRow} node */
+export function isUnasked(node) {
+  return node.role === "follower" && !node.protection;
+}
+
+/** Replaces the ids of nodes in an error by their names. @param {Status | undefined} status @param {string} text */
+export function withNames(status, text) {
+  return text.replace(/(?:node )?\b([0-9A-F]{16})\b/gi, (whole, id) => {
+    const node = status && nodeWith(status, id.toUpperCase());
+    return node ? nameOf(node) : whole;
+  });
+}
+
 /** @param {Status} status @param {string | null} id */
 export function nodeWith(status, id) {
   return status.nodes.find((node) => node.id === id);
@@ -40,7 +59,7 @@ export function toneOf(status, node) {
   const isMissed = node.votes || status.missing?.some(({ id }) => id === node.id);
   if (node.illness || (node.role === "unreachable" && isMissed)) return "bad";
   if (problemsOf(status, node).some((problem) => problem.state !== "healthy")) return "warn";
-  return node.role === "unreachable" ? "plain" : "good";
+  return node.role === "unreachable" || isUnasked(node) ? "plain" : "good";
 }
 
 /** @param {Status} status @param {NodeRow} node */
@@ -72,12 +91,13 @@ export function nodesView(status) {
   );
   const hasReleases = nodes.some((node) => node.release);
   const rows = nodes.map((node) => {
-    const [lagMs, trouble] = [lagOf(node), node.illness?.why ?? node.error];
+    const unasked = isUnasked(node) && "known only from the primary";
+    const trouble = node.illness?.why ?? node.error ?? unasked;
     return [
       [nodeLink(status, node), trouble && h("p.muted", {}, trouble)],
       roleBadge(node),
       node.region || "–",
-      lagMs === null ? "–" : duration(lagMs),
+      lagInWords(node) ?? "–",
       node.primaryRoundTripMs === null ? "–" : roundTrip(node.primaryRoundTripMs),
       node.freeBytes === undefined ? "–" : bytes(node.freeBytes),
       node.version ?? "–",

@@ -1,11 +1,12 @@
-// The first screen: the verdict, what visitors get, the facts of `litefs status`, and replication.
+// The first screen: the verdict, the facts of `litefs status`, the regions, and what visitors get.
 
-import { backupButton, handoffButton } from "./actions.js";
+import { backupButton } from "./actions.js";
 import { charts, programCharts, samplesOf } from "./charts.js";
 import { backupInWords } from "./databases.js";
 import { h } from "./dom.js";
 import { findingsCard, problemList } from "./findings.js";
-import { ago, count, number, time } from "./format.js";
+import { ago, bytes, count, number, time } from "./format.js";
+import { handoffButton } from "./handoff.js";
 import { homeCard } from "./home.js";
 import { incidentsCard } from "./incidents.js";
 import { nameOf, nodeWith } from "./nodes.js";
@@ -45,7 +46,9 @@ function banner(tone, title, meaning, details) {
 /** @param {string} error @param {Status | undefined} last */
 export function unknownBanner(error, last) {
   const shown = last ? ` The rest of this page is from ${time(last.timeMs)}.` : "";
-  return banner("plain", "unknown", `No status: ${error}. The page keeps trying.${shown}`);
+  const maySleep = last && nodeWith(last, last.asked)?.maySleep;
+  const sleep = maySleep ? " The node may be asleep, and this page does not wake it." : "";
+  return banner("plain", "unknown", `No status: ${error}.${sleep} The page keeps trying.${shown}`);
 }
 
 /** @param {Status} status */
@@ -66,7 +69,10 @@ function verdictBanner(status) {
         ? "This node reaches no primary that can write. It may be the one that is cut off: look at another node's dashboard first."
         : "This node reaches no primary that can write.",
   }[state];
-  return banner(TONES[state], headline(status), meaning, problemList(problems, status.timeMs));
+  // A long list of problems pushes the tiles off a small screen.
+  const primary = nodeWith(status, status.primary);
+  const text = primary ? `${meaning} The primary is ${nameOf(primary)}.` : meaning;
+  return banner(TONES[state], headline(status), text, problemList(problems, status.timeMs));
 }
 
 /** @param {string} title @param {Child} value @param {Child} note @param {Child} [action] */
@@ -90,6 +96,7 @@ function tiles(state, status) {
   const ill = illCount > 0 ? `, ${illCount} of them ill` : "";
   // A single node or a fixed primary was chosen so, and needs no warning.
   const noNode = voters.length > 1 ? h("span.warn", {}, "no node") : "no node";
+  const size = databaseCounts.bytes ? ` (${bytes(databaseCounts.bytes)})` : "";
   return h(
     "div.tiles",
     {},
@@ -108,7 +115,7 @@ function tiles(state, status) {
     ),
     tile(
       "Databases",
-      h("a", { href: "#databases" }, number(databaseCounts.all)),
+      h("a", { href: "#databases" }, number(databaseCounts.all), size),
       primary
         ? databaseCounts.behind
           ? `${number(databaseCounts.behind)} with commits on their way`
@@ -135,10 +142,10 @@ export function overview(state, status) {
   const samples = samplesOf(state.frames);
   return [
     !state.status.error && verdictBanner(status),
-    h("div.halves", {}, trafficCard(state.frames, status), programCharts(samples)),
     tiles(state, status),
+    h("div.halves", {}, regionsCard(status), trafficCard(state.frames, status)),
+    h("div.halves", {}, charts(samples), programCharts(samples)),
     deploysCard(status, 3),
-    h("div.halves", {}, regionsCard(status), charts(samples)),
     h("div.halves", {}, incidentsCard(state.incidents, 3), findingsCard(status.findings, 3)),
     homeCard(status),
   ];

@@ -7,11 +7,12 @@ import { number } from "./format.js";
 
 const HEADINGS = ["Page", "Requests", "Forwarded", "Runs", "Why"];
 const FOOT =
-  "These are the last 30 to 60 minutes. A local page runs on the visitor's node. " +
+  "A node counts its last 30 to 60 minutes, and loses its counts when it stops. " +
+  "A local page runs on the visitor's node. " +
   "`proxy.local` and `proxy.always-forward` overrule what the proxy learns.";
 
 /** @param {Status} status */
-export function pagesView({ pages = [] }) {
+export function pagesView({ pages = [], pageGaps = [] }) {
   const rows = pages.map(({ page, count, forwardedCount, runs, why }) => [
     h("code", {}, page),
     number(count),
@@ -22,8 +23,10 @@ export function pagesView({ pages = [] }) {
   return card(
     "Busiest pages",
     null,
+    pageGaps.map((gap) => h("p.advice", {}, gap)),
     rows.length
-      ? [table(HEADINGS, rows), h("p.foot", {}, prose(FOOT))]
-      : empty("No proxy has counted a request in the last 30 minutes."),
+      ? table(HEADINGS, rows)
+      : empty("No node that responds has counted a request lately."),
+    h("p.foot", {}, prose(FOOT)),
   );
 }

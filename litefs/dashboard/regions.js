@@ -1,25 +1,23 @@
 // Draws the regions with their nodes, and a link from the primary's region to each other one.
 
 import { badge, card, h } from "./dom.js";
-import { count, duration, roundTrip } from "./format.js";
-import { byRegion, lagOf, nameOf, nodeLink, nodeWith, roleBadge, toneOf } from "./nodes.js";
+import { count, roundTrip } from "./format.js";
+import { byRegion, lagInWords, nameOf, nodeLink, nodeWith, roleBadge, toneOf } from "./nodes.js";
 
 /** @import { NodeRow, Status } from "./types.js" */
 /** @typedef {{ name: string, nodes: NodeRow[] }} Region */
 
-/** A larger cluster shows only the names of its followers. */
+/** A larger cluster shows only the names and the lag of its followers. */
 const MAX_DETAILED_COUNT = 12;
 
 /** @param {Status} status @param {Region} region */
 function regionBox(status, { name, nodes }) {
   const lines = nodes.map((node) => {
     const isPlain = node.role === "follower" && toneOf(status, node) === "good";
+    const lag = lagInWords(node);
+    const note = node.illness ? badge("bad", "ill") : h("span.muted.lag", {}, lag && `lag ${lag}`);
     if (isPlain && status.nodes.length > MAX_DETAILED_COUNT)
-      return h("li.brief", {}, nodeLink(status, node));
-    const lagMs = node.role === "primary" ? null : lagOf(node);
-    const note = node.illness
-      ? badge("bad", "ill")
-      : h("span.muted", {}, lagMs !== null && `lag ${duration(lagMs)}`);
+      return h("li.brief", {}, nodeLink(status, node), note);
     return h("li", {}, nodeLink(status, node), roleBadge(node), note);
   });
   const isNamed = nodes.every((node) => nameOf(node).toLowerCase() === name.toLowerCase());
@@ -33,6 +31,7 @@ function linkTo(status, { nodes }) {
   const trips = heard.map((node) => (status.primary ? node.primaryRoundTripMs : node.roundTripMs));
   const known = trips.filter((ms) => ms !== null);
   const ms = Math.min(...known);
+  if (!known.length && heard.length) return { tone: "plain", text: "unknown", ms };
   if (!known.length)
     return {
       tone: nodes.some((node) => toneOf(status, node) === "bad") ? "bad" : "plain",

@@ -46,6 +46,7 @@ function cells(steps, nodes) {
   if (nodes.every((node) => node.asleep)) return [badge("plain", "asleep"), "–", "–", "–", "–"];
   if (nodes.every((node) => node.role === "unreachable"))
     return [badge("bad", "no response"), "–", "–", "–", "–"];
+  if (nodes.every((node) => !node.counters)) return [badge("plain", "unknown"), "–", "–", "–", "–"];
   const ids = nodes.map((node) => node.id);
   const known = steps.filter(([before, now]) => growth(before, now, "requestCount", ids) !== null);
   /** @param {keyof Counters} key */
@@ -76,6 +77,6 @@ export function trafficCard(frames, status) {
     "Visitors",
     "by region, in the last minute",
     table(["Region", "Programs", "Requests", "Errors", "Time", "Forwarded"], rows),
-    !isUsed && empty("No request has passed a `proxy` yet."),
+    !isUsed && empty("No node that responds has had a request at its `proxy` since its start."),
   );
 }

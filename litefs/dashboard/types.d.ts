@@ -67,6 +67,10 @@ export interface NodeRow {
   standsBy: boolean;
   asleep?: { countedMs: number; asleepMs: number };
   isWitness: boolean;
+  maySleep?: boolean;
+  /** Only a node that has told its own status has one. */
+  protection: string | null;
+  handoff?: { obstacle: string | null; nextMove: string | null };
   version: string | null;
   lagMs: number | null;
   roundTripMs: number | null;
@@ -98,6 +102,7 @@ export interface Copy {
 export interface Database {
   name: string;
   durability: string | null;
+  bytes: number | null;
   copies: Copy[];
 }
 
@@ -141,7 +146,7 @@ export interface Status {
   departed: { id: string; region: string }[];
   missing?: { id: string; hostname: string; region: string }[];
   databases: Database[];
-  databaseCounts: { all: number; matching: number; behind: number };
+  databaseCounts: { all: number; matching: number; behind: number; bytes?: number };
   home?: {
     region: string;
     sources: { region: string; count: number; writeCount: number }[];
@@ -150,6 +155,7 @@ export interface Status {
     savedMs: number | null;
   };
   pages?: { page: string; runs: string; why: string; count: number; forwardedCount: number }[];
+  pageGaps?: string[];
 }
 
 export interface Lost {
@@ -203,6 +209,8 @@ export interface Logs {
 export interface Fetched<T> {
   value?: T;
   error?: string;
+  /** When the value was requested, by `performance.now`. */
+  askedAt?: number;
 }
 
 /** One point of the charts. `null` is a value that nobody measured. */

@@ -28,9 +28,11 @@ const FILES: &[(&str, &str)] = files![
     "api.js",
     "charts.js",
     "databases.js",
+    "dialog.js",
     "dom.js",
     "findings.js",
     "format.js",
+    "handoff.js",
     "home.js",
     "icon.svg",
     "incidents.js",
@@ -42,6 +44,7 @@ const FILES: &[(&str, &str)] = files![
     "regions.js",
     "releases.js",
     "style.css",
+    "theme.js",
     "traffic.js",
 ];
 

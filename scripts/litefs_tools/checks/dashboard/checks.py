@@ -11,11 +11,11 @@ from playwright.sync_api import Page, expect
 
 from litefs_tools.harness.browser import REBOUND
 from litefs_tools.harness.databases import Database, writing
-from litefs_tools.harness.nodes import HTTP, Node
+from litefs_tools.harness.nodes import HTTP
 from litefs_tools.harness.waiting import wait_for
 
-from . import output
-from .fixture import DB, MARKUP, Dashboard, expect_equal, part, rows, view
+from . import output, statements
+from .fixture import DB, MARKUP, Dashboard, back_up, expect_equal, open_node, part, rows
 
 Check = Callable[[Dashboard], None]
 
@@ -26,11 +26,6 @@ def code_of(url: str, method: str = "GET", **headers: str) -> int:
             return int(response.status)
     except urllib.error.HTTPError as error:
         return error.code
-
-
-def open_node(page: Page, node: Node) -> None:
-    view(page, "nodes")
-    page.get_by_role("link", name=node.name, exact=True).click()
 
 
 def hand_over(dashboard: Dashboard, page: Page) -> None:
@@ -50,14 +45,6 @@ def hand_over(dashboard: Dashboard, page: Page) -> None:
     page.keyboard.press("Escape")
     expect(part(page, "Primary").locator(".value")).to_have_text(successor.name)
     assert dashboard.cluster.find_primary() is successor and len(posts) == 1, posts
-
-
-def back_up(dashboard: Dashboard, page: Page) -> None:
-    Database(dashboard.cluster.find_primary(), DB).insert()
-    page.get_by_role("button", name="Back up now…").click()
-    page.get_by_role("dialog").get_by_role("button", name="Back up now").click()
-    expect(page.get_by_role("dialog")).to_contain_text("has every commit of 1 database")
-    assert dashboard.cluster.find_primary().cli("backup", "status")["waitingCount"] == 0
 
 
 def a_healthy_cluster_looks_as_in_the_status(dashboard: Dashboard) -> None:
@@ -121,7 +108,7 @@ def another_nodes_log_output_and_health_show_as_text(dashboard: Dashboard) -> No
 
 
 def the_keyboard_a_small_screen_and_the_dark_theme_work(dashboard: Dashboard) -> None:
-    size = {"width": 360, "height": 700}
+    size = {"width": 320, "height": 700}
     page = dashboard.open(dashboard.cluster.find_primary().url, viewport=size, color_scheme="dark")
     expect(part(page, "Verdict")).to_be_visible()
     for key, name in zip(
@@ -134,9 +121,11 @@ def the_keyboard_a_small_screen_and_the_dark_theme_work(dashboard: Dashboard) ->
             "aria-current", "page"
         )
         expect(part(page, name)).to_be_visible()
-        assert page.evaluate("() => document.documentElement.scrollWidth") <= 360, name
+        assert page.evaluate("() => document.documentElement.scrollWidth") <= 320, name
     expect(page.locator("body")).to_have_css("background-color", "rgb(14, 16, 23)")
     page.get_by_role("button", name="light and dark").press("Enter")
+    expect(page.locator("body")).to_have_css("background-color", "rgb(245, 246, 250)")
+    page.reload()
     expect(page.locator("body")).to_have_css("background-color", "rgb(245, 246, 250)")
 
 
@@ -278,6 +267,7 @@ OF_THE_PAGE: list[Check] = [
     a_refused_list_of_incidents_gets_a_sentence,
     an_incident_shows_its_story_and_can_be_copied,
     *output.CHECKS,
+    *statements.CHECKS,
     an_ill_cluster_looks_as_in_the_status,
 ]
 OF_RIGHTS: list[Check] = [

@@ -14,16 +14,16 @@ from litefs_tools.harness.namespaces import confine_if_allowed
 
 
 def run_checks(litefs: Path) -> int:
-    from . import checks, fixture
+    from . import checks, fixture, regions
 
     outcomes = Outcomes()
     with fixture.chromium() as browser:
         for listed in (checks.OF_THE_PAGE, checks.OF_RIGHTS):
             with fixture.start(litefs, browser) as shared:
                 for check in listed:
-                    with outcomes.check(check.__name__):
+                    with outcomes.check(check.__name__), shared:
                         check(shared)
-                        shared.end_check()
+        regions.run(litefs, browser, outcomes)
     return outcomes.finish()
 
 

@@ -2,10 +2,9 @@
 
 import contextlib
 import re
-from collections.abc import Iterator
-from dataclasses import dataclass, field
+from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 
 from playwright.sync_api import Browser, Page, expect, sync_playwright
 
@@ -20,16 +19,22 @@ from litefs_tools.harness.waiting import PATIENCE, wait_for
 
 MARKUP = "<img src=x onerror=alert(1)>"
 DB = f"{MARKUP}.db"
+OF_FILES = "replicated files"  # the badge after the name of their database
 PROGRAM = f"""printf '\\033[32m%s\\033[0m\\n' '{MARKUP}'; echo "on stderr" >&2; exec sleep 3600"""
 
 
-@dataclass
-class Dashboard:
-    cluster: Cluster
-    browser: Browser
-    top: Path
-    stack: contextlib.ExitStack
-    errors: list[str] = field(default_factory=list)  # of scripts, and of the pages' policy
+class Pages:
+    """The pages of one check. As a context manager, it ends the check."""
+
+    def __init__(self, browser: Browser) -> None:
+        self.browser = browser
+        self.errors: list[str] = []  # of scripts, and of the pages' policy
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.end_check()
 
     def open(self, address: str, **options: Any) -> Page:
         page = self.browser.new_context(**options).new_page()
@@ -49,10 +54,22 @@ class Dashboard:
         if errors:
             raise Failure(f"the page had errors: {errors}")
 
+
+class Dashboard(Pages):
+    """The pages of a cluster that `make_secret` has given a secret and tokens in `top`."""
+
+    def __init__(
+        self, cluster: Cluster, browser: Browser, top: Path, stack: contextlib.ExitStack
+    ) -> None:
+        super().__init__(browser)
+        self.cluster, self.top, self.stack = cluster, top, stack
+
     def relay(self, node: Node, token: str | None = None) -> str:
         """Runs `litefs dashboard`, and returns its address."""
+        return self.run_relay([node.litefs, "dashboard", "--url", node.url], token)
+
+    def run_relay(self, command: Sequence[object], token: str | None) -> str:
         env = {"LITEFS_TOKEN": token or "", "LITEFS_CA_FILE": str(self.top / "ca.pem")}
-        command = [node.litefs, "dashboard", "--url", node.url]
         return self.stack.enter_context(Process(command, self.top / "relay.log", env)).read_line()
 
     def token(self, role: str) -> str:
@@ -104,6 +121,19 @@ def view(page: Page, name: str) -> None:
     expect(tab).to_have_attribute("aria-current", "page")
 
 
+def open_node(page: Page, node: Node) -> None:
+    view(page, "nodes")
+    page.get_by_role("link", name=node.name, exact=True).click()
+
+
+def back_up(dashboard: Dashboard, page: Page) -> None:
+    Database(dashboard.cluster.find_primary(), DB).insert()
+    page.get_by_role("button", name="Back up now…").click()
+    page.get_by_role("dialog").get_by_role("button", name="Back up now").click()
+    expect(page.get_by_role("dialog")).to_contain_text("has every commit of 1 database")
+    assert dashboard.cluster.find_primary().cli("backup", "status")["waitingCount"] == 0
+
+
 def shown(page: Page) -> dict[str, object]:
     """Reads from all views what `litefs status` says too."""
     view(page, "overview")
@@ -118,7 +148,7 @@ def shown(page: Page) -> dict[str, object]:
     view(page, "nodes")
     seen["nodes"] = [[row[0].split("\n")[0], row[1], row[2], row[6]] for row in rows(page)]
     view(page, "databases")
-    seen["databases"] = [row[:3] for row in rows(page)]
+    seen["databases"] = [[row[0].removesuffix(OF_FILES), row[2], row[4]] for row in rows(page)]
     view(page, "doctor")
     seen["findings"] = page.locator(".items strong").all_text_contents()
     return seen
