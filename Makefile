@@ -184,7 +184,7 @@ e2e-board: setup $(PLAYWRIGHT) $(APPS)/python $(APPS)/board
 	@target/tools/browser/bin/python scripts/check-board $(BIN)/litefs
 
 # SCALE='50 1000' measures it with so many nodes and databases.
-e2e-dashboard: setup $(PLAYWRIGHT)
+e2e-dashboard: setup $(PLAYWRIGHT) $(STORES)
 	cargo build -p litefs
 	@target/tools/browser/bin/python scripts/check-dashboard target/debug/litefs $(if $(SCALE),--scale $(SCALE))
 

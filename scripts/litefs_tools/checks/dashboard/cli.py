@@ -14,7 +14,7 @@ from litefs_tools.harness.namespaces import confine_if_allowed
 
 
 def run_checks(litefs: Path) -> int:
-    from . import checks, fixture, regions
+    from . import afar, checks, fixture, regions, sleep
 
     outcomes = Outcomes()
     with fixture.chromium() as browser:
@@ -23,7 +23,8 @@ def run_checks(litefs: Path) -> int:
                 for check in listed:
                     with outcomes.check(check.__name__), shared:
                         check(shared)
-        regions.run(litefs, browser, outcomes)
+        for run in (regions.run, afar.run, sleep.run):
+            run(litefs, browser, outcomes)
     return outcomes.finish()
 
 
