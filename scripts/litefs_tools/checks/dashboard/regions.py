@@ -60,6 +60,15 @@ def the_tile_counts_the_databases_that_the_list_has(demo: Demo) -> None:
     assert files[0].endswith(OF_FILES) and own[:2] == ["app.db", "8 KiB"], (files, own)
 
 
+def the_dialog_says_that_the_role_returns_home_and_how_it_stays(demo: Demo) -> None:
+    page = demo.open(320, 568)
+    page.get_by_role("button", name="Hand over…").click()
+    dialog = page.get_by_role("dialog")
+    dialog.get_by_role("combobox").select_option(label="lhr")
+    expect(dialog).to_contain_text("The role returns to its home, cdg, after about 60 s.")
+    expect(dialog.locator("code")).to_have_text("litefs cluster prefer lhr")
+
+
 def the_first_screen_has_the_lag_of_each_region_and_on_a_phone_the_primary(demo: Demo) -> None:
     page = demo.open()
     lags = part(page, "Regions").get_by_text(re.compile(r"^lag \d"))
@@ -93,6 +102,7 @@ def run(litefs: Path, browser: Browser, outcomes: Outcomes) -> None:
                 a_follower_has_its_region_distance_lag_release_and_traffic,
                 the_status_shows_the_same_of_a_follower,
                 the_tile_counts_the_databases_that_the_list_has,
+                the_dialog_says_that_the_role_returns_home_and_how_it_stays,
                 the_first_screen_has_the_lag_of_each_region_and_on_a_phone_the_primary,
             ):
                 with outcomes.check(check.__name__), demo.pages:
