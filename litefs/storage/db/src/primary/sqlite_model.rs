@@ -489,6 +489,18 @@ impl Writer {
         Ok(())
     }
 
+    /// Goes on from the database file, as if the WAL had no commit.
+    pub(crate) fn overlook_wal(&mut self) {
+        for (pgno, page) in &mut self.pages {
+            let at = u64::from(pgno - 1) * PAGE_LEN as u64;
+            self.main.read_exact_at(page, at).unwrap();
+        }
+        self.publish(WalIndexHeader {
+            mx_frame: 0,
+            ..self.shown
+        });
+    }
+
     /// Changes a byte of a frame behind the back of litefs.
     pub(crate) fn damage(&mut self, frame_no: u32, in_frame: usize) {
         let page_size = self.wal_header.unwrap().page_size;

@@ -229,6 +229,24 @@ const PLAIN: Kind = Kind {
 };
 
 #[test]
+fn a_wal_that_begins_anew_without_a_checkpoint_takes_its_commits_back() {
+    let dir = tempfile::tempdir().unwrap();
+    let kind = Kind {
+        is_held: false,
+        ..PLAIN
+    };
+    let mut writer = Writer::new(dir.path(), kind);
+    // The last frame of the first commit outlasts the second.
+    for pages in [&[(2, 1), (3, 1), (4, 1)][..], &[(2, 2)]] {
+        writer.overlook_wal();
+        let mut txn = writer.begin();
+        writer.frames(&mut txn, &made(pages), true).unwrap();
+        writer.db.primary().capture_wal().unwrap();
+        writer.assert_captured();
+    }
+}
+
+#[test]
 fn a_page_that_an_earlier_round_of_the_wal_had_at_the_same_place_is_committed() {
     let toggles = (0..20).flat_map(|i| {
         let commit = Step::Commit(Vec::new(), vec![(2, i % 2 * 2)]);

@@ -2,6 +2,7 @@
 
 use litefs_ltx::{Checksum, page_checksum};
 
+use super::pending::Guard;
 use crate::diverged::Divergence;
 use crate::diverged_entry::Reason;
 use crate::files::content::FileState;
@@ -50,7 +51,9 @@ impl Primary<'_> {
     }
 
     /// Leaves the last commit in doubt if other nodes have it, the wal-index never showed it, and
-    /// the database file has all commits before it (INV-HELD-2). Returns whether that is so.
+    /// the database file has all commits before it (INV-HELD-2). Returns whether it is in doubt.
+    ///
+    /// A commit that was logged at a sync never is: the files win, once the WAL is gone.
     fn doubt_abandoned_commit(&self) -> Result<bool, DbError> {
         let Some(mut inner) = self.state.lock().into_role() else {
             return Ok(false);
@@ -66,7 +69,7 @@ impl Primary<'_> {
         if is_abandoned {
             self.doubt_pending(&mut inner);
         }
-        Ok(is_abandoned)
+        Ok(is_abandoned && matches!(pending.guard, Guard::Writes))
     }
 
     /// Returns the checksum of the database file alone. Reads only pages that the WAL has too.
