@@ -21,7 +21,8 @@ use crate::plan::{Arrival, Order, Vacancy};
 use crate::serving::{Stage, site_report, stage};
 use crate::steps::{Done, Facts, Flags, Mode, Passed, Progress, Run, Step, next};
 
-/// How often the loop looks at the programs of a trial.
+/// How often the loop looks at the programs of a trial, at first. On a small machine each look takes
+/// CPU time from the migration, so they grow rarer, up to [`RETRY`].
 const LOOK: Duration = Duration::from_millis(50);
 /// The pause after a step that has failed, and between two searches for a fitter primary.
 const RETRY: Duration = Duration::from_millis(500);
@@ -50,6 +51,8 @@ struct Driver<'a, C: Cluster, P, D> {
     /// It has tried a failed release again by itself, and the last try was undone.
     has_retried: bool,
     run: Option<Run>,
+    /// The uptime at the last start of the programs.
+    started_at: Duration,
     passed: Passed,
     /// The releases at the last look.
     seen: Arc<Releases>,
@@ -79,6 +82,7 @@ pub(crate) async fn run(
         commanded: None,
         has_retried: false,
         run: None,
+        started_at: Duration::ZERO,
         passed: Passed::Nothing,
         seen: cluster.ledger().releases(),
         turn: PrimaryTurn::default(),
@@ -258,7 +262,9 @@ impl<C: Cluster, P: Programs, D: Data> Driver<'_, C, P, D> {
         };
         let pause = match taken {
             Ok(()) if step != Step::Wait => return Some(Duration::ZERO),
-            Ok(()) if holds && self.is_on_trial() => Some(LOOK),
+            Ok(()) if holds && self.is_on_trial() => {
+                Some((cluster.uptime().saturating_sub(self.started_at) / 20).clamp(LOOK, RETRY))
+            }
             Ok(()) => self.vacancy.lasts().then_some(RETRY),
             Err(error) => {
                 let why = format!("{error:#}");
@@ -464,6 +470,7 @@ impl<C: Cluster, P: Programs, D: Data> Driver<'_, C, P, D> {
 
     fn start(&mut self, mode: Mode, launch: Launch) {
         let (ledger, progress) = (self.cluster.ledger(), Progress::Starting);
+        self.started_at = self.cluster.uptime();
         let has_passed_trial = self.run.replace(Run { mode, progress }).is_some();
         if mode != Mode::Plain {
             return self.programs.start_trial(launch, mode != Mode::Guarded);

@@ -268,7 +268,12 @@ impl Trial {
         }
         let look = |this: Arc<Trial>| tokio::task::spawn_blocking(move || this.has_listened());
         while began.elapsed() < limit && look(self.clone()).await.is_ok_and(|listens| !listens) {
-            sleep(LISTEN_LOOK).await;
+            // Only the proof needs a prompt look.
+            sleep(match self.is_alone() {
+                true => LISTEN_LOOK,
+                false => boot_pause(began.elapsed()),
+            })
+            .await;
         }
         loop {
             let patience = limit.saturating_sub(began.elapsed());

@@ -9,7 +9,7 @@ use hyper::header::{CACHE_CONTROL, CONTENT_TYPE};
 use hyper::{Response, StatusCode};
 use tokio::sync::oneshot;
 
-use super::steps::{Outcome, TAKEOVER};
+use super::steps::{AFTER_DEPLOY, Outcome};
 use super::{Proxy, challenges};
 use crate::answer::{Answer, bad_body, no_program, say};
 use crate::hold::Hold;
@@ -108,7 +108,7 @@ impl Call {
             let turn = (node.requests).take_turn(&inbound.method, inbound.path.as_str());
             inbound.kept.databases = Some(turn.await);
         }
-        let was_held = class == Class::Write && node.health.deploy_age() < 2 * TAKEOVER;
+        let was_held = class == Class::Write && node.health.deploy_age() < AFTER_DEPLOY;
         let place = OptionFuture::from(was_held.then(|| proxy.program.held_writes.place())).await;
         let watch = Watch {
             before,

@@ -27,6 +27,8 @@ const UNKNOWN: Duration = Duration::from_millis(200);
 /// How long a node that was elected holds a forwarded request until it takes writes. A refusal
 /// would cost the request another round trip.
 pub(super) const TAKEOVER: Duration = Duration::from_secs(2);
+/// A write that comes within this time after a step of a deploy counts as held by it.
+pub(super) const AFTER_DEPLOY: Duration = Duration::from_secs(4);
 
 /// The way in which the caller wants a request served.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -379,13 +381,17 @@ impl<'a> Attempt<'a> {
         let Situation { now, is_read, .. } = *situation;
         let mut deadline = self.deadline(situation.round_began);
         let awaits_release = situation.service != Service::All;
-        if awaits_release {
+        // A write that has queued behind the held ones may meet the deploy's next handoff.
+        let waited = now - self.started;
+        if awaits_release || situation.deploy_age < waited + AFTER_DEPLOY {
             deadline = deadline.max(self.started + DEPLOY_HOLD);
             self.stage = Stage::Primary {
                 deadline: Some(deadline),
             };
         }
         let pause = match situation.knows_primary {
+            // The end of a deploy wakes it. Each try takes CPU time from the migration.
+            true if awaits_release && waited > 4 * LONGEST_RETRY => (waited / 4).min(TAKEOVER),
             // A request on its way to a far node that refuses it misses the next primary.
             true => (now - situation.round_began).clamp(RETRY, LONGEST_RETRY),
             false => UNKNOWN,

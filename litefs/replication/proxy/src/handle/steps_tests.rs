@@ -47,7 +47,10 @@ fn outcome(text: &str) -> Outcome {
                 false if has("held") => Service::Waits,
                 false => Service::All,
             },
-            deploy_age: time('@'),
+            deploy_age: match has("migrating") || has("held") || has("deployed") {
+                true => time('@'),
+                false => Duration::MAX,
+            },
             knows_primary: !has("unknown"),
             had_recent_primary: has("recent"),
             is_whole: !has("spent"),
@@ -163,6 +166,11 @@ fn a_write_waits_for_a_primary_and_longer_for_a_release() {
         ("missed, waited, missed ^4900 @5000 spent", no_primary(false)),
         ("missed spent", Respond(Failure::BodyLost)),
         ("missed held, waited, missed ^5000 @5000", WaitForPrimary(RETRY)),
+        ("missed held @4000", WaitForPrimary(ms(1000))),
+        ("missed held @20000", WaitForPrimary(TAKEOVER)),
+        ("primary, missed @6000", no_primary(false)),
+        ("primary, missed deployed @6000", WaitForPrimary(ms(500))),
+        (&format!("primary, missed deployed @{hold}"), no_primary(false)),
         (&format!("missed held @{hold}"), Respond(Failure::NoRelease)),
     ]);
 }
