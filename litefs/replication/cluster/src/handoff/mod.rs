@@ -237,20 +237,20 @@ impl Handoff {
             anyhow::ensure!(
                 view.voters.contains_key(&to),
                 "node {} does not vote in this cluster",
-                show_id(to)
+                self.election.name_of(to)
             );
             anyhow::ensure!(
                 connected.contains(&to),
                 "node {} does not follow this one",
-                show_id(to)
+                self.election.name_of(to)
             );
             if let Some(illness) = self.ports.condition().illness_of(to) {
-                anyhow::bail!("node {} is ill: {illness}", show_id(to));
+                anyhow::bail!("node {} is ill: {illness}", self.election.name_of(to));
             }
             anyhow::ensure!(
                 !self.ports.condition().is_reported_draining(to),
                 "node {} drains: run `litefs drain --undo` there",
-                show_id(to)
+                self.election.name_of(to)
             );
             return Ok(to);
         }

@@ -21,7 +21,7 @@ use litefs_base::wait::Wait;
 use litefs_protocol::placement::{Move, Voter, choose};
 use litefs_protocol::role::Request;
 use litefs_protocol::timing::HANDOFF_PATIENCE;
-use litefs_rpc::cluster::{Overview, show_id};
+use litefs_rpc::cluster::Overview;
 use litefs_store::admission::Fitness;
 
 /// An attempt to move the role delays forwarded writes, so the pause doubles with each that fails.
@@ -110,7 +110,7 @@ pub(crate) async fn run(handoff: Arc<Handoff>) {
             Ok(false) => drop(unfit.insert(to.voter(), turn)),
             Err(error) => {
                 failed = Some((turn, (delay(to).max(pause) * 2).min(MAX_PAUSE)));
-                let (to, error) = (show_id(to.voter()), format!("{error:#}"));
+                let (to, error) = (handoff.election.name_of(to.voter()), format!("{error:#}"));
                 tracing::warn!(to, error, "the preferred node does not take the role");
             }
         }

@@ -15,7 +15,7 @@ use litefs_base::wait::{Wait, WaitError};
 use litefs_db::range::Applied;
 use litefs_protocol::role::{Action, Event, Outcome, Step, Ticket};
 use litefs_protocol::timing::HANDOFF_PATIENCE;
-use litefs_rpc::cluster::{Overview, show_id};
+use litefs_rpc::cluster::Overview;
 
 /// How long the stream may take to send `Decided` for the last commit.
 const DECIDED: Duration = Duration::from_millis(20);
@@ -176,7 +176,7 @@ impl Run {
                     Err(WaitError::TimedOut) => anyhow::bail!(
                         "{} did not reach {pos} on node {} within {DRAIN:?}",
                         db.name(),
-                        show_id(to)
+                        handoff.election.name_of(to)
                     ),
                 }
             }
