@@ -18,6 +18,7 @@ SLOW_SECONDS = 40
 class Release(NamedTuple):
     name: str
     # `reshape` adds a required column, renames one, rebuilds the table, and converts the uploads.
+    # `rebuild` only adds a required column, for which Django rebuilds the table.
     # `slow` takes its time, `ruin` overwrites all rows and uploads, and `throw` fails.
     migrations: tuple[str, ...] = ("create",)
     flaw: str = ""  # of the server: `crash` or `500`
@@ -108,6 +109,7 @@ DJANGO_STEPS = {
         'm.RenameField("Note", "body", "text")',
         'for it in uploads: it.write_text(it.read_text() + "!")',
     ),
+    "rebuild": ('m.AddField("Note", "is_read", f.BooleanField(db_default=False))', ""),
     "slow": ('m.RunSQL("create table slow(x)")', "time.sleep(@SLOW@)"),
     "ruin": ('m.RunSQL("update shop_note set text = 0")', 'for it in uploads: it.write_text("")'),
     "throw": ('m.RunSQL("create table half(x)")', "raise ValueError"),

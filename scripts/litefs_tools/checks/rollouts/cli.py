@@ -19,7 +19,7 @@ from litefs_tools.harness.namespaces import confine
 from litefs_tools.harness.paths import TOP
 from litefs_tools.harness.processes import scratch
 
-from . import endurance, first_tries, headline, large, upgrade
+from . import endurance, first_tries, headline, large, small, upgrade
 from .apps import APPS
 from .site import PATHS, REGIONS, Engine, Site
 from .steps import Steps
@@ -84,6 +84,8 @@ def main() -> int:
     endure = "run small machines in six regions for so long instead, with sleeps and faults"
     parser.add_argument("--endure", type=float, metavar="MINUTES", help=endure)
     parser.add_argument("--figures", action="store_true", help="measure the README's table instead")
+    capped = "deploy Django on a sixteenth of a core instead; needs an optimised build"
+    parser.add_argument("--small", action="store_true", help=capped)
     older = "upgrade clusters that this older litefs has made instead"
     parser.add_argument("--upgrade-from", type=Path, metavar="OLD", help=older)
     sized = "measure deploys with a database of this size (2000), and with a hundredth, instead"
@@ -101,6 +103,8 @@ def main() -> int:
         engine = Engine(top, options.litefs.resolve())
         if options.figures:
             return headline.check(engine, options.seed).finish()
+        if options.small:
+            return small.check(engine, options.seed).finish()
         if options.large:
             rounds, has_slack = max(1, options.rounds), bool(options.slack)
             return large.check(engine, options.large, rounds, options.seed, has_slack).finish()
