@@ -69,7 +69,12 @@ impl AtSync<'_> {
             if end != inner.cursor {
                 self.compare_after_overwrite(&mut inner)?;
             }
-        } else if inner.pending().is_none() && !self.0.status.is_borrowed() {
+        } else if let Some(pending) = inner.pending() {
+            // It began under `quorum`. No write is refused any more, so the wal-index must guard it.
+            if !self.0.is_shown(pending) {
+                self.expect_unshown_frames(&mut inner, pending.before);
+            }
+        } else if !self.0.status.is_borrowed() {
             let before = inner.pos;
             self.0.capture_wal_by_frames(&mut inner)?;
             // Otherwise the cursor may be one of an earlier WAL.

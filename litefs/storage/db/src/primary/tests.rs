@@ -7,7 +7,7 @@ use litefs_sqlite_format::wal::{ByteOrder, WalChecksum};
 use proptest::prelude::*;
 
 use super::sqlite_model::{Habit, Kind, PAGE_COUNT, PAGE_LEN, Writer, page};
-use crate::{Db, DbError, NodeContext, Trust};
+use crate::{AtSync, Db, DbError, NodeContext, Synced, Trust};
 
 /// What a program does in a transaction before it ends.
 #[derive(Debug, Clone)]
@@ -244,6 +244,21 @@ fn a_wal_that_begins_anew_without_a_checkpoint_takes_its_commits_back() {
         writer.db.primary().capture_wal().unwrap();
         writer.assert_captured();
     }
+}
+
+#[test]
+fn a_commit_that_began_under_quorum_takes_place_if_its_sync_fails_under_gated() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut writer = Writer::new(dir.path(), PLAIN);
+    let mut txn = writer.begin();
+    writer.frames(&mut txn, &made(&[(2, 1)]), true).unwrap();
+    // The program has not shown it yet.
+    writer.overlook_wal();
+    let primary = writer.db.primary();
+    assert_eq!(AtSync(&primary).log_at_sync().unwrap(), Synced::Commit);
+    AtSync(&primary).insist_on_commit().unwrap();
+    let index = fs::read(&writer.db.paths().shm).unwrap();
+    assert!(litefs_sqlite_format::wal_index::decode_spoiled(&index).is_some());
 }
 
 #[test]

@@ -155,9 +155,9 @@ impl Primary<'_> {
         let is_captured = inner.cursor.is_some_and(|cursor| salts_of(cursor) == salts);
         let is_compared = inner.file.is_replaced() || inner.page_count == 0;
         if !(is_first || is_ended || is_captured || is_compared) {
-            // Only a reset proves that the file has the old round (`walRestartHdr` in wal.c counts
-            // it). Otherwise the program has begun anew, and may never have seen those commits.
-            let is_finished = match old.filter(|_| header.checkpoint_seq > 0) {
+            // Only a reset proves that the file has the old round, and it increments the first salt
+            // (`walRestartHdr` in wal.c). Otherwise the program may never have seen those commits.
+            let is_finished = match old.filter(|old| old.salt1.wrapping_add(1) == salts.0) {
                 Some(old) => self.finish_round(inner, wal, header, old)?,
                 None => false,
             };
