@@ -383,7 +383,7 @@ impl<'a> Attempt<'a> {
         let awaits_release = situation.service != Service::All;
         // A write that has queued behind the held ones may meet the deploy's next handoff.
         let waited = now - self.started;
-        if awaits_release || situation.deploy_age < waited + AFTER_DEPLOY {
+        if awaits_release || !is_read && situation.deploy_age < waited + AFTER_DEPLOY {
             deadline = deadline.max(self.started + DEPLOY_HOLD);
             self.stage = Stage::Primary {
                 deadline: Some(deadline),
