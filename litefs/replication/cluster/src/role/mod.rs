@@ -98,8 +98,7 @@ pub(crate) struct EndsOnPanic;
 impl Drop for EndsOnPanic {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            tracing::error!("a change of this node's role has panicked, so the node ends");
-            std::process::abort();
+            std::process::abort(); // the panic is in the log
         }
     }
 }
