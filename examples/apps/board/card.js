@@ -76,11 +76,14 @@ export class Card {
       console.warn("this edit will not survive a reload", error);
     }
     if (isRunning) return;
+    const pause = () => new Promise((go) => setTimeout(go, 250));
     for (let saved = ""; saved !== this.unsaved;) {
       const request = { method: "PUT", body: this.unsaved, signal: AbortSignal.timeout(15_000) };
       const response = await fetch(`/cards/${this.id}`, request).catch(() => null);
       if (response?.ok) saved = request.body;
-      else await new Promise((go) => setTimeout(go, 250));
+      else await pause();
+      // The server has refused this state, so only a further edit is worth a try.
+      while (response?.status === 413 && this.unsaved === request.body) await pause();
     }
     this.unsaved = "";
     this.#element.classList.remove("unsaved");
