@@ -1,12 +1,11 @@
-//! Acts on the result of each election: the node takes over, steps down, or follows.
+//! Acts on the result of each election: the node takes over, or follows.
 //!
 //! ```text
 //! elected ─▶ fence a quorum, collect positions ─▶ fetch newer data ─▶ grant writes ─▶ announce
-//! lease over, or a higher epoch seen ─▶ revoke writes from all programs
 //! lease back in the same epoch ─▶ grant writes ─▶ announce
 //! another node leads ─▶ follow it
 //! ```
-//! `takeover`, `fence`, `role` and `following` have the steps.
+//! `takeover`, `fence` and `following` have the steps. `role::lease_guard` ends a turn.
 
 use std::sync::Arc;
 use std::time::Instant;

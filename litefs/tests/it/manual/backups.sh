@@ -32,7 +32,7 @@ has restored.db saved
 sql litefs/app.db "delete from notes; insert into notes(rowid, text) values(0, 'later')"
 block backups.md --until "$in_the_past" >list.txt
 tail -1 list.txt | grep "^$saved "
-block backups.md --dry-run "$in_the_past; s/--txid 25/--txid $saved/"
+block backups.md --dry-run "$in_the_past; s/--txid 0000000000000019/--txid $saved/"
 has past.db saved
 has newest.db later
 block backups.md 'ago" --into-cluster' "$in_the_past" >restore.txt
