@@ -51,8 +51,8 @@ impl Kind {
             Kind::WriteAfterCommit => 2,
             // Two for each of six visitors.
             Kind::WriteInDeploy | Kind::SessionInDeploy => 12,
-            // Six visitors fail three times a second, and the repair takes up to 25 s.
-            Kind::RequestAfterKeptMigration => 450,
+            // Most requests wait for the repair, which takes up to 25 s.
+            Kind::RequestAfterKeptMigration => 100,
         }
     }
 
