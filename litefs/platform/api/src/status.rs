@@ -180,7 +180,7 @@ pub struct ReplicaSeen {
     /// For how long it has followed without a break, in milliseconds. Version 0.6.0 does not tell.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connected_for_ms: Option<u64>,
-    /// What it has told of itself, if it is no member. The address is empty unless it works.
+    /// Its introduction, if it is no member. That has an address only if the primary has reached it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub introduction: Option<Introduction>,
     /// Why it is ill, if it is.
@@ -223,7 +223,7 @@ pub enum StreamState {
     Unknown,
 }
 
-/// What would follow a handoff to a member.
+/// The expected result of a handoff to a member.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct HandoffOutlook {

@@ -21,8 +21,8 @@ use crate::plan::{Arrival, Order, Vacancy};
 use crate::serving::{Stage, site_report, stage};
 use crate::steps::{Done, Facts, Flags, Mode, Passed, Progress, Run, Step, next};
 
-/// How often the loop looks at the programs of a trial, at first. On a small machine each look takes
-/// CPU time from the migration, so they grow rarer, up to [`RETRY`].
+/// The first pause between two looks at the programs of a trial. It grows up to [`RETRY`], because
+/// each look takes CPU time from the migration.
 const LOOK: Duration = Duration::from_millis(50);
 /// The pause after a step that has failed, and between two searches for a fitter primary.
 const RETRY: Duration = Duration::from_millis(500);

@@ -70,7 +70,7 @@ impl AtSync<'_> {
                 self.compare_after_overwrite(&mut inner)?;
             }
         } else if let Some(pending) = inner.pending() {
-            // It began under `quorum`. No write is refused any more, so the wal-index must guard it.
+            // The commit began under `quorum`. `gated` refuses no write, so the wal-index guards it.
             if !self.0.is_shown(pending) {
                 self.expect_unshown_frames(&mut inner, pending.before);
             }
