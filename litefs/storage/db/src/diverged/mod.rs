@@ -222,6 +222,16 @@ impl Diverged<'_> {
         Ok(older)
     }
 
+    /// Returns whether the history that ended at `last` is saved, and its pages were not those of
+    /// that position.
+    pub(super) fn has_wrong_copy(&self, last: Pos) -> bool {
+        let id = entry_id(self.files.name.as_str(), &last.to_string());
+        let copy = Entry::read(&self.diverged_dir().join(id))
+            .ok()
+            .and_then(|entry| entry.copy);
+        copy.is_some_and(|copy| copy.checksum != last.post_apply_checksum.to_string())
+    }
+
     /// Returns whether the files may be a mix of a saved history and its replacement.
     pub(super) fn is_diverged_saved(&self) -> bool {
         (self.files.read_marker(Marker::DivergedSaved))

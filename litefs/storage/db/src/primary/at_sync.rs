@@ -29,6 +29,7 @@ use super::pending::{Guard, PendingCommit};
 use super::wal::Extent;
 use super::writable::LastCommit;
 use crate::files::view::cursor_of;
+use crate::log::WalCursor;
 use crate::programs::live_index::LiveHeader;
 use crate::{DbError, Primary, View, Writable, steps};
 use litefs_base::files::{read_full, with_suffix};
@@ -65,8 +66,7 @@ impl AtSync<'_> {
         }
         if self.awaits_index(&inner) {
             // This sync may belong to a shorter commit, which has left the last frame as it was.
-            let end = View::open(self.0.paths, true)?.as_ref().and_then(cursor_of);
-            if end != inner.cursor {
+            if self.end_of_frames()? != inner.cursor {
                 self.compare_after_overwrite(&mut inner)?;
             }
         } else if let Some(pending) = inner.pending() {
@@ -90,6 +90,11 @@ impl AtSync<'_> {
         )
     }
 
+    /// Returns the last commit that SQLite would find if it rebuilt the wal-index.
+    fn end_of_frames(&self) -> Result<Option<WalCursor>, DbError> {
+        Ok(View::open(self.0.paths, true)?.as_ref().and_then(cursor_of))
+    }
+
     /// Makes the captured frames that the wal-index does not show a pending commit.
     fn expect_unshown_frames(&self, inner: &mut Writable, before: Pos) {
         let Some(end) = inner.cursor else {
@@ -102,21 +107,21 @@ impl AtSync<'_> {
             LiveHeader::Valid(_) | LiveHeader::Invalid => 0,
         };
         if shown_count < end.frame_no {
-            let sum = WalChecksum(end.checksum1, end.checksum2);
             inner.forget_index_change();
             inner.set_last_commit(LastCommit::Pending(PendingCommit {
                 frame_no: end.frame_no,
                 salts,
                 before,
-                guard: Guard::Index { sum, shown_count },
+                sum: WalChecksum(end.checksum1, end.checksum2),
+                shown_count,
+                guard: Guard::Index,
             }));
         }
     }
 
     /// Returns whether a commit was logged at a sync, and the wal-index does not show it yet.
     pub(crate) fn awaits_index(&self, inner: &Writable) -> bool {
-        (inner.pending())
-            .is_some_and(|it| matches!(it.guard, Guard::Index { .. }) && !self.0.is_shown(it))
+        (inner.pending()).is_some_and(|it| it.guard == Guard::Index && !self.0.is_shown(it))
     }
 
     /// Makes a commit that was logged at a sync take place, whatever its program does next
@@ -159,8 +164,17 @@ impl AtSync<'_> {
         Ok(())
     }
 
-    /// Looks at a commit that was logged at a sync. Returns `false` if it had been overwritten: the
-    /// log then has all that the files have.
+    /// Returns whether the next writer may have overwritten a pending commit unrefused.
+    fn may_be_overwritten(&self, pending: PendingCommit, extent: &Extent) -> bool {
+        // The last write of such a commit may still be under way, unless some commit is shown.
+        let is_followed = matches!(extent, Extent::Index(it) if it.mx_frame > pending.shown_count);
+        let refuses =
+            || self.0.node.commit_wait_of(self.0.name).is_some() || self.0.status.is_borrowed();
+        pending.guard == Guard::Index || is_followed && !refuses()
+    }
+
+    /// Looks at a pending commit that no refusal guards. Returns `false` if it had been
+    /// overwritten: the log then has all that the files have.
     pub(super) fn follow_synced_commit(
         &self,
         inner: &mut Writable,
@@ -168,10 +182,8 @@ impl AtSync<'_> {
         header: &WalHeader,
         extent: &Extent,
     ) -> Result<bool, DbError> {
-        let Some(pending) = inner.pending() else {
-            return Ok(true);
-        };
-        let Guard::Index { sum, shown_count } = pending.guard else {
+        let pending = inner.pending();
+        let Some(pending) = pending.filter(|it| self.may_be_overwritten(*it, extent)) else {
             return Ok(true);
         };
         let mut frame = vec![0; WAL_FRAME_HEADER_LEN + header.page_size.len()];
@@ -180,13 +192,13 @@ impl AtSync<'_> {
         // The WAL's own checksum is weak (INV-HELD-3).
         let is_logged = |head: WalFrameHeader| {
             let page_sum = page_checksum(head.pgno, &frame[WAL_FRAME_HEADER_LEN..]);
-            head.checksum == sum
+            head.checksum == pending.sum
                 && inner
                     .checksums
                     .get(head.pgno)
                     .is_none_or(|it| it == page_sum)
         };
-        let within = shown_count + 1..pending.frame_no;
+        let within = pending.shown_count + 1..pending.frame_no;
         if (header.salts.0, header.salts.1) != pending.salts
             || matches!(extent, Extent::Index(index) if within.contains(&index.mx_frame))
             || !(frame.first_chunk().and_then(WalFrameHeader::decode)).is_some_and(is_logged)
@@ -194,7 +206,11 @@ impl AtSync<'_> {
             return self.compare_after_overwrite(inner).map(|()| false);
         }
         if matches!(extent, Extent::Frames) {
-            // The next reader builds a wal-index from these frames.
+            // The next reader builds a wal-index from these frames. A transaction that never ended
+            // may have overwritten the first ones.
+            if (self.end_of_frames()?).is_none_or(|end| end.frame_no < pending.frame_no) {
+                return self.compare_after_overwrite(inner).map(|()| false);
+            }
             inner.settle_pending();
         }
         Ok(true)

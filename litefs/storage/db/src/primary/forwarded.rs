@@ -197,7 +197,10 @@ impl Primary<'_> {
         Recorded::add_to_queue(self.record_for_feed(inner, &forwarded.meta, &forwarded.ltx));
         if let Some(forwarded) = inner.forwarded.take() {
             match forwarded.cursor() {
-                Some(cursor) => self.expect_to_be_shown(inner, cursor, before),
+                Some(cursor) => {
+                    let shown_count = inner.cursor.map_or(0, |shown| shown.frame_no);
+                    self.expect_to_be_shown(inner, shown_count, cursor, before);
+                }
                 None => inner.set_last_commit(LastCommit::Visible),
             }
             self.status.gate.change(|known| {

@@ -193,7 +193,7 @@ impl Primary<'_> {
         self.commit_oversized(inner, frames, &scan, &commit)?;
         self.programs.wal_writes.lock().end_transaction();
         crash_point(steps::role::LARGE_LOGGED);
-        self.expect_to_be_shown(inner, commit.cursor, before);
+        self.expect_to_be_shown(inner, scan.start.frame_no, commit.cursor, before);
         let end = inner.pos;
         inner.oversized = Some(OversizedUndo { end, ..undo });
         // Write and sync the frame now. The log could not restore this commit after a power cut.

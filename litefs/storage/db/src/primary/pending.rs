@@ -219,7 +219,7 @@ impl Primary<'_> {
                 // which began after the last one was shown.
                 inner.settle_pending();
             }
-            self.expect_to_be_shown(inner, commit.cursor, before);
+            self.expect_to_be_shown(inner, start.frame_no, commit.cursor, before);
         }
         Ok(Some(before))
     }
@@ -242,8 +242,15 @@ impl Primary<'_> {
         Ok(Some(frames))
     }
 
-    /// Notes a pending commit, which its program is about to show in the wal-index.
-    pub(super) fn expect_to_be_shown(&self, inner: &mut Writable, commit: WalCursor, before: Pos) {
+    /// Notes a pending commit, which its program is about to show in the wal-index. It begins after
+    /// `shown_count` frames.
+    pub(super) fn expect_to_be_shown(
+        &self,
+        inner: &mut Writable,
+        shown_count: u32,
+        commit: WalCursor,
+        before: Pos,
+    ) {
         let salts = (commit.salt1, commit.salt2);
         // A commit that is logged in several steps begins at its first step.
         let earlier = inner
@@ -254,6 +261,8 @@ impl Primary<'_> {
             frame_no: commit.frame_no,
             salts,
             before: earlier.map_or(before, |earlier| earlier.before),
+            sum: WalChecksum(commit.checksum1, commit.checksum2),
+            shown_count: earlier.map_or(shown_count, |earlier| earlier.shown_count),
             guard: Guard::Writes,
         }));
         let end = inner.pos;
@@ -291,7 +300,7 @@ impl Primary<'_> {
         let Some(PendingCommit { before, guard, .. }) = inner.pending() else {
             return;
         };
-        if let Guard::Index { .. } = guard {
+        if guard == Guard::Index {
             return inner.give_up_synced_commit();
         }
         inner.set_last_commit(LastCommit::InDoubt { before });
@@ -424,19 +433,19 @@ pub(crate) struct PendingCommit {
     pub(super) salts: (u32, u32),
     /// The position before the commit.
     pub(crate) before: Pos,
+    /// The checksum of the commit frame.
+    pub(super) sum: WalChecksum,
+    /// The frames of this round before the commit.
+    pub(super) shown_count: u32,
     pub(super) guard: Guard,
 }
 
 /// What keeps the next writer from overwriting a pending commit that its program has not shown.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Guard {
-    /// litefs sees each write to the WAL, and refuses that one (INV-HELD-2).
+    /// litefs sees each write to the WAL, and refuses that one (INV-HELD-2). That ends if the
+    /// durability changes, and `at_sync` then notices an overwrite.
     Writes,
     /// litefs spoils the header of the wal-index (INV-HELD-5).
-    Index {
-        /// The checksum of the commit frame.
-        sum: WalChecksum,
-        /// The frames of this round before the commit.
-        shown_count: u32,
-    },
+    Index,
 }

@@ -501,6 +501,19 @@ impl Writer {
         });
     }
 
+    /// Writes a commit, as a program that is killed before it shows it.
+    pub(crate) fn commit_unshown(&mut self, pages: &[(u32, Vec<u8>)]) {
+        let before = (self.shown, self.pages.clone());
+        self.frames(&mut self.begin(), pages, true).unwrap();
+        self.publish(before.0);
+        self.pages = before.1;
+    }
+
+    /// Lets commits return at once from now on.
+    pub(crate) fn stop_holding(&mut self) {
+        self.kind.is_held = false;
+    }
+
     /// Changes a byte of a frame behind the back of litefs.
     pub(crate) fn damage(&mut self, frame_no: u32, in_frame: usize) {
         let page_size = self.wal_header.unwrap().page_size;

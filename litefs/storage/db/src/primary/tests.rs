@@ -261,6 +261,57 @@ fn a_commit_that_began_under_quorum_takes_place_if_its_sync_fails_under_gated() 
     assert!(litefs_sqlite_format::wal_index::decode_spoiled(&index).is_some());
 }
 
+/// Returns a writer with one commit, and a further one that waited and that its program never
+/// showed. litefs sees no later write.
+fn after_an_unshown_commit(dir: &std::path::Path) -> Writer {
+    let mut writer = Writer::new(dir, PLAIN);
+    let mut txn = writer.begin();
+    writer.frames(&mut txn, &made(&[(2, 1)]), true).unwrap();
+    writer.commit_unshown(&made(&[(3, 2), (4, 2), (5, 2)]));
+    writer.stop_holding();
+    writer
+}
+
+#[test]
+fn a_commit_of_quorum_that_is_overwritten_under_gated_is_taken_back() {
+    let longer = [(2, 2), (6, 2), (4, 3), (1, 2)];
+    for count in 1..=longer.len() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut writer = after_an_unshown_commit(dir.path());
+        let pos = writer.db.pos();
+        writer.db.primary().capture_wal().unwrap();
+        assert_eq!(writer.db.pos(), pos, "its program may still show it");
+        let mut txn = writer.begin();
+        (writer.frames(&mut txn, &made(&longer[..count]), true)).unwrap();
+        writer.db.primary().capture_wal().unwrap();
+        writer.assert_captured();
+    }
+}
+
+#[test]
+fn a_synced_commit_whose_first_frame_is_overwritten_is_taken_back_when_all_programs_end() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut writer = after_an_unshown_commit(dir.path());
+    let synced = AtSync(&writer.db.primary()).log_at_sync().unwrap();
+    assert_eq!(synced, Synced::Commit);
+    let mut txn = writer.begin();
+    writer.frames(&mut txn, &made(&[(6, 2)]), false).unwrap();
+    writer.db.programs().index_closed();
+    writer.db.primary().capture_wal().unwrap();
+    writer.assert_captured();
+}
+
+#[test]
+fn a_comparison_that_was_due_does_not_replace_the_one_after_the_removal_of_a_wal() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut writer = Writer::new(dir.path(), PLAIN);
+    let mut txn = writer.begin();
+    writer.frames(&mut txn, &made(&[(2, 1)]), true).unwrap();
+    writer.db.state.lock().trouble = Some("a reason".into());
+    assert!(writer.db.primary().capture_last_of_wal().unwrap());
+    assert!(writer.db.primary().is_replaced());
+}
+
 #[test]
 fn a_page_that_an_earlier_round_of_the_wal_had_at_the_same_place_is_committed() {
     let toggles = (0..20).flat_map(|i| {

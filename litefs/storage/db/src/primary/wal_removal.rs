@@ -21,7 +21,7 @@ impl Primary<'_> {
     /// # Errors
     /// The disk or the log fails. The removal must then be refused (INV-DB-2).
     pub fn capture_last_of_wal(&self) -> Result<bool, DbError> {
-        let is_in_file = self.wal_is_in_file()? || self.doubt_abandoned_commit()?;
+        let is_in_file = self.wal_is_in_file()? == Some(true) || self.doubt_abandoned_commit()?;
         self.mark_if_in_doubt()?;
         self.end_round();
         self.history.sync()?;
@@ -44,7 +44,7 @@ impl Primary<'_> {
         };
         self.status.is_writable()
             && self.files.is_behind_wal().unwrap_or(false)
-            && matches!(self.wal_is_in_file(), Ok(false))
+            && matches!(self.wal_is_in_file(), Ok(Some(false)))
             && self
                 .lock_if_writable()
                 .is_some_and(|inner| is_captured(&inner))
@@ -125,39 +125,43 @@ impl Primary<'_> {
         Ok(())
     }
 
-    fn wal_is_in_file(&self) -> Result<bool, DbError> {
+    /// Returns `None` if a comparison of all pages is due. That may come before the WAL goes.
+    fn wal_is_in_file(&self) -> Result<Option<bool>, DbError> {
         let Some(mut inner) = self.lock_if_writable() else {
-            return Ok(true);
+            return Ok(Some(true));
         };
         if inner.in_doubt().is_some() {
-            return Ok(true);
+            return Ok(Some(true));
         }
         self.capture_wal_locked(&mut inner)?;
         let Some(view) = View::open(self.paths, true)? else {
-            return Ok(true);
+            return Ok(Some(true));
         };
         let io = || DbError::io("read", &self.paths.main);
         let stamp = Stamp::of(view.main()).map_err(io())?;
         let len = view.page_size.len_of(inner.page_count);
-        if inner.trouble.is_some() || inner.page_size != Some(view.page_size) {
-            return Ok(true); // compared in any case
+        if inner.trouble.is_some() {
+            return Ok(None);
+        }
+        if inner.page_size != Some(view.page_size) {
+            return Ok(Some(true)); // compared in any case
         }
         if stamp.size != len || inner.file.is_provisional() {
-            return Ok(false);
+            return Ok(Some(false));
         }
         if self.wal_went_back(&inner, &view)? {
-            return Ok(false);
+            return Ok(Some(false));
         }
         let mut page = vec![0; view.page_size.len()];
         for pgno in view.wal_pages().filter(|p| p.get() <= inner.page_count) {
             view.page_in_file(pgno, &mut page).map_err(io())?;
             if inner.checksums.get(pgno) != Some(page_checksum(pgno, &page)) {
-                return Ok(false);
+                return Ok(Some(false));
             }
         }
         inner.stamp = Some(stamp);
         self.damage.note_at_rest(&inner);
-        Ok(true)
+        Ok(Some(true))
     }
 
     /// Returns whether captured frames are no longer valid. A program other than SQLite wrote the

@@ -27,7 +27,7 @@ use litefs_protocol::lineage;
 /// wait meanwhile.
 const READERS_WAIT: Duration = Duration::from_secs(2);
 const READERS_PAUSE: Duration = Duration::from_micros(200);
-/// The pages of ranges that are decoded for one write.
+/// The pages of ranges that are decoded for one write, and the pages of one check.
 const PAGES_AT_ONCE: usize = 64;
 
 /// The receiver's side of a snapshot.
@@ -232,13 +232,21 @@ impl IncomingSnapshot {
     pub fn finish(self, end: Pos) -> Result<Pos, DbError> {
         let db = self.db.clone();
         let _in_use = db.snapshot_file.keep(self.no)?;
-        let lacks_room = self.lacks_room_for_wal();
+        let (lacks_room, is_delta, before) = (self.lacks_room_for_wal(), self.is_delta, db.pos());
         let finished =
             (self.wait_for_readers(lacks_room)).and_then(|()| self.install(end, lacks_room));
         if let Some(wal) = db.state.lock().replica_wal() {
             wal.let_readers_in();
         }
-        finished
+        let target = finished?;
+        // A delta leaves pages alone by their stored checksums, and those have proved wrong.
+        if is_delta && db.history.diverged().has_wrong_copy(before) {
+            let pages = (1..=db.published().page_count).filter_map(Pgno::new);
+            for piece in Vec::from_iter(pages).chunks(PAGES_AT_ONCE) {
+                db.repair().check_pages(piece)?;
+            }
+        }
+        Ok(target)
     }
 
     /// Returns whether the volume is too full for a second copy of the pages in a WAL, and the

@@ -110,6 +110,19 @@ fn the_next_snapshot_takes_only_the_pages_that_an_interrupted_one_has_not_brough
     }
 }
 
+#[test]
+fn a_diverged_node_whose_pages_were_not_as_logged_finds_those_that_a_delta_leaves_alone() {
+    let dir = tempfile::tempdir().unwrap();
+    let db = replica(&dir);
+    let (ours, theirs) = (State::new(2, "abcdef"), State::new(2, "Abcdef"));
+    ours.finish(ours.send_to(&db), &db);
+    let file = fs::File::options().write(true).open(&db.paths().main);
+    let last_page = (ours.bytes.len() - PAGE_LEN) as u64;
+    file.unwrap().write_all_at(b"x", last_page + 500).unwrap();
+    (theirs.send_to(&db).finish(theirs.start(true).start)).unwrap();
+    assert_eq!(db.damaged_count(), 1);
+}
+
 /// A node that wins an election begins a snapshot of its own, beside that from the dead primary.
 #[test]
 fn a_snapshot_cannot_install_the_pages_of_a_later_one() {
