@@ -149,6 +149,25 @@ impl Confirmation {
         is_lost
     }
 
+    /// Notes that the log has dropped the commits after `pos`. Returns whether a mark may wait for
+    /// one of them: the history number must change then.
+    #[must_use]
+    pub fn takes_back(&mut self, pos: Pos) -> bool {
+        if self.is_replacing || pos.txid < self.confirmed || !self.has(pos) {
+            return false;
+        }
+        let is_lost = self.shown > pos.txid;
+        self.ends.retain(|end| end.txid <= pos.txid);
+        let known = [&mut self.joined, &mut self.shared].into_iter().flatten();
+        for txid in known
+            .map(|it| &mut it.1)
+            .chain([&mut self.shown, &mut self.began])
+        {
+            *txid = pos.txid.min(*txid);
+        }
+        is_lost
+    }
+
     /// Notes that the primary of an epoch has sent the history up to `pos`.
     pub fn joined(&mut self, epoch: u64, pos: Pos) {
         if self.has(pos) {
@@ -261,6 +280,18 @@ mod tests {
             (known.confirmed_pos(), known.mark()),
             (Some(pos(1, 5)), None)
         );
+    }
+
+    #[test]
+    fn no_mark_waits_for_a_commit_that_the_log_has_dropped() {
+        let mut known = showing(1..=5);
+        known.confirm(1, pos(1, 4));
+        assert!(!known.shows(pos(1, 4)) && known.mark() == Some(Txid(5)));
+        assert!(known.takes_back(pos(1, 4)));
+        assert_eq!((known.mark(), known.has(pos(1, 5))), (None, false));
+        // Programs have never seen this one.
+        known.logged(pos(2, 5));
+        assert!(!known.takes_back(pos(1, 4)));
     }
 
     #[test]

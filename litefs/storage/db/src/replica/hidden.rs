@@ -241,6 +241,7 @@ impl Replica<'_> {
         self.history.continue_log(inner.pos.txid, &meta, older)?;
         *self.status.durable.lock() = inner.pos;
         inner.hidden = None;
+        (self.status.gate).give_up_if(|known| known.takes_back(inner.pos));
         self.publish_hidden(inner);
         tracing::info!(db = %self.name, pos = %inner.pos, was = %last, "discarded a commit that did not reach a majority");
         Ok(())

@@ -97,6 +97,7 @@ impl WriteAccess<'_> {
                 let meta = self.history.meta_here(inner);
                 self.history.restart_log(&meta, Older::Remove)?;
                 *self.status.durable.lock() = Pos::ZERO;
+                (self.status.gate).give_up_if(|known| known.takes_back(before));
                 self.status
                     .publish(self.log, inner, None, meta.timestamp_ms);
             }

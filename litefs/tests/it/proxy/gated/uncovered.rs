@@ -139,8 +139,12 @@ fn a_commit_fails_once_its_node_has_lost_the_role() {
         assert!(!begin().recv().unwrap());
         site.suspend(&[old]);
         let new = site.elect(&others, &others);
-        site.add(new, "b.db", "new");
         site.resume(&[old]);
+        // No further commit is needed to release its responses.
+        wait_for("all commits of the former primary to be decided", || {
+            site.wait(old, "timeout=1s") == 200
+        });
+        site.add(new, "b.db", "new");
         site.wait_for_row(old, "b.db", "new");
         site.cluster.assert_same("b.db");
         assert_eq!(site.read(old, "/?b.db"), "new;");
