@@ -501,6 +501,7 @@ impl Cluster {
         if leader.leader_id.term < inner.metrics.borrow_watched().current_term {
             return None;
         }
+        (inner.noticed.has_heard_leader).store(true, Ordering::Release);
         let asked = Duration::from_millis(request.asked_ms.unwrap_or(request.lease_ms));
         let granted = inner.promise.make(leader, asked, request.place);
         // The request of a newer leader may still be on its way to Raft.

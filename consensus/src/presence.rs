@@ -1,6 +1,7 @@
 //! Keeps this node's observations of other nodes, which come from Raft's messages.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use openraft::type_config::TypeConfigExt;
@@ -20,6 +21,8 @@ pub struct Noticed {
     pub(crate) misdirected_at: Mutex<Option<RaftInstant>>,
     /// The members whose requests have arrived since this node's start.
     callers: Mutex<BTreeSet<NodeId>>,
+    /// A leader's request has arrived since this node's start.
+    pub(crate) has_heard_leader: AtomicBool,
 }
 
 impl Noticed {
@@ -38,6 +41,12 @@ impl Noticed {
         }
         callers.insert(view.node_id);
         view.is_quorum(&callers)
+    }
+
+    /// Says whether a leader has reached this node at its address since its start.
+    #[must_use]
+    pub fn was_led(&self) -> bool {
+        self.has_heard_leader.load(Ordering::Acquire)
     }
 
     /// Returns the members whose logs have gone back since the last call. They get the log again.

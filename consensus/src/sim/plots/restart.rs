@@ -212,6 +212,19 @@ fn the_restart_of_a_voter_that_was_cut_off_does_not_depose_the_leader() {
     }
 }
 
+#[test]
+fn a_restarted_voter_knows_whether_the_leader_has_reached_it() {
+    with_cluster(3, 0, |mut world| async move {
+        world.kill(3);
+        world.net.cut(&[1], &[3]);
+        world.start(3).await.unwrap();
+        let was_led = |w: &World| w.cluster(3).noticed().was_led();
+        assert!(!world.until(ms(5000), was_led).await);
+        world.net.heal();
+        assert!(world.until(ms(5000), was_led).await);
+    });
+}
+
 /// Returns whether a node leads an epoch that a power cut then takes from its disk.
 fn forgets_an_epoch_that_it_led(seed: u64) -> bool {
     with_cluster(3, seed, |mut world| async move {

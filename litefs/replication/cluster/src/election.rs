@@ -198,6 +198,12 @@ impl Election {
             None
         } else if !self.is_reached() {
             Some("no majority of the voters has reached this node at lease.advertise-url")
+        } else if self.wants_vote()
+            && *self.opened.borrow() == 0
+            && !self.cluster.noticed().was_led()
+        {
+            // Without the next machine, the primary would have no majority.
+            Some("the primary has not reached this node at lease.advertise-url")
         } else {
             self.awaits_role()
                 .then_some("this node is about to become the primary")
