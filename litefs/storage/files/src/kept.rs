@@ -5,7 +5,8 @@
 //! ```
 //!
 //! `undone-files` has the versions of a failed migration in the same way, and `unclosed-files` the
-//! files that were open at a kill. Both are listed, but raise no alarm.
+//! files that were open at a kill. Both are listed, but raise no alarm. No program had closed the
+//! last writes to such a file, so the oldest make room for new ones.
 
 use std::fs;
 use std::io;
@@ -13,6 +14,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use litefs_base::clock::wall_ms;
+use litefs_base::room::Room;
 
 const DIR: &str = "lost-files";
 const UNDONE_DIR: &str = "undone-files";
@@ -20,6 +22,8 @@ const UNCLOSED_DIR: &str = "unclosed-files";
 const PREFIX: &str = "files-";
 /// Files that are moved within this time share a directory.
 const TOGETHER_MS: i64 = 60_000;
+/// Copies that litefs can do without take this part of the volume at most.
+const SHARE: u64 = 16;
 const MAX_NAMED_COUNT: usize = 20;
 
 /// Files that were moved aside together.
@@ -44,27 +48,51 @@ pub struct Kept {
 pub(crate) struct Keeper {
     dir: PathBuf,
     began_ms: i64,
+    /// Earlier directories are removed while they have more bytes.
+    max_len: u64,
 }
 
 impl Keeper {
     pub(crate) fn new(data_dir: &Path) -> Keeper {
-        let dir = data_dir.join(DIR);
-        Keeper { dir, began_ms: 0 }
+        Keeper::within(data_dir.join(DIR), u64::MAX)
     }
 
     pub(crate) fn of_undone(data_dir: &Path) -> Keeper {
-        let dir = data_dir.join(UNDONE_DIR);
-        Keeper { dir, began_ms: 0 }
+        Keeper::within(data_dir.join(UNDONE_DIR), u64::MAX)
     }
 
     pub(crate) fn of_unclosed(data_dir: &Path) -> Keeper {
-        let dir = data_dir.join(UNCLOSED_DIR);
-        Keeper { dir, began_ms: 0 }
+        let max_len = Room::of(data_dir).map_or(u64::MAX, |room| room.volume_bytes / SHARE);
+        Keeper::within(data_dir.join(UNCLOSED_DIR), max_len)
+    }
+
+    fn within(dir: PathBuf, max_len: u64) -> Keeper {
+        Keeper {
+            dir,
+            began_ms: 0,
+            max_len,
+        }
+    }
+
+    /// Removes the oldest directories that are beyond the limit.
+    fn prune(&self) -> io::Result<()> {
+        let mut len = 0;
+        for kept in list_in(std::slice::from_ref(&self.dir)).iter().rev() {
+            len += kept.len;
+            if len > self.max_len {
+                fs::remove_dir_all(&kept.dir)?;
+                tracing::info!(dir = %kept.dir.display(), "removed old copies of files that were open at a kill");
+            }
+        }
+        Ok(())
     }
 
     /// Returns a free place for a file, in a directory that exists.
     pub(crate) fn place_for(&mut self, path: &Path) -> io::Result<PathBuf> {
         if !(0..TOGETHER_MS).contains(&(wall_ms() - self.began_ms)) {
+            if self.max_len < u64::MAX {
+                self.prune()?;
+            }
             self.began_ms = wall_ms();
         }
         loop {
@@ -102,13 +130,12 @@ pub fn has_any(data_dir: &Path) -> bool {
 
 /// Returns whether a copy of `len` bytes keeps the directory within a sixteenth of the volume.
 pub(crate) fn has_room(data_dir: &Path, len: u64) -> bool {
-    litefs_base::room::Room::of(data_dir).is_none_or(|room| {
+    Room::of(data_dir).is_none_or(|room| {
         // Each file and each directory takes a block at least.
-        let taken = list(data_dir)
+        let taken = list_in(&[data_dir.join(DIR)])
             .into_iter()
-            .filter(|kept| kept.dir.starts_with(data_dir.join(DIR)))
             .map(|it| it.len + (it.count + 2) * 4096);
-        taken.sum::<u64>() + len <= room.volume_bytes / 16
+        taken.sum::<u64>() + len <= room.volume_bytes / SHARE
             && len + room.floor() / 2 <= room.free_bytes
     })
 }
@@ -116,12 +143,11 @@ pub(crate) fn has_room(data_dir: &Path, len: u64) -> bool {
 /// Lists the files that a node has moved aside, oldest first. It reads all their names.
 #[must_use]
 pub fn list(data_dir: &Path) -> Vec<Kept> {
-    let dirs = [DIR, UNDONE_DIR, UNCLOSED_DIR]
-        .map(|dir| fs::read_dir(data_dir.join(dir)))
-        .into_iter()
-        .flatten()
-        .flatten()
-        .flatten();
+    list_in(&[DIR, UNDONE_DIR, UNCLOSED_DIR].map(|dir| data_dir.join(dir)))
+}
+
+fn list_in(parents: &[PathBuf]) -> Vec<Kept> {
+    let dirs = parents.iter().flat_map(fs::read_dir).flatten().flatten();
     let describe = |dir: fs::DirEntry| {
         let (id, dir) = (dir.file_name().into_string().ok()?, dir.path());
         let mut kept = Kept {
@@ -174,6 +200,27 @@ pub fn discard(data_dir: &Path, id: &str) -> io::Result<bool> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_oldest_unclosed_files_make_room_and_other_kept_files_stay() {
+        let data = tempfile::tempdir().unwrap();
+        for (parent, no) in [
+            (DIR, 1),
+            (UNCLOSED_DIR, 2),
+            (UNCLOSED_DIR, 3),
+            (UNCLOSED_DIR, 4),
+        ] {
+            let dir = data.path().join(format!("{parent}/{PREFIX}{no}"));
+            fs::create_dir_all(&dir).unwrap();
+            fs::write(dir.join("log"), [0; 10]).unwrap();
+        }
+        let unclosed = Keeper::within(data.path().join(UNCLOSED_DIR), 25);
+        for mut keeper in [Keeper::new(data.path()), unclosed] {
+            keeper.place_for("log".as_ref()).unwrap();
+        }
+        let left = list(data.path()).into_iter().map(|kept| kept.when_ms);
+        assert_eq!(Vec::from_iter(left), [1, 3, 4]);
+    }
 
     #[test]
     fn a_kept_file_never_takes_the_place_of_another_or_goes_through_a_link() {
