@@ -7,7 +7,7 @@ use std::path::Path;
 
 use litefs_base::files::{if_found, with_suffix};
 
-/// Makes a database private. One that is private already keeps its owner and mode.
+/// Gives a database its owner and mode, before its pages. One that is private keeps its own.
 ///
 /// It works by paths: to close a descriptor of a database would end this process's locks on it.
 ///

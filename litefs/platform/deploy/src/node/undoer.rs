@@ -42,7 +42,9 @@ struct Before {
     txid: u64,
     /// It is in `COPIES`, and not in the savepoint.
     has_copy: bool,
-    private: Option<Private>,
+    /// The file has them before its pages come back, if it was private or has been removed.
+    #[serde(rename = "private")]
+    rights: Option<Private>,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -110,12 +112,10 @@ impl Undoer {
         Before {
             txid: pos.txid.0,
             has_copy: false,
-            private: found
-                .filter(|found| found.is_private())
-                .map(|found| Private {
-                    mode: found.mode,
-                    owner: found.owner,
-                }),
+            rights: found.map(|found| Private {
+                mode: found.mode,
+                owner: found.owner,
+            }),
         }
     }
 
@@ -245,24 +245,26 @@ impl Undoer {
             (before.map_or(Ok(()), |before| self.find_savepoint(name, before)))
                 .and_then(|()| plan(&db, expected))
                 .with_context(|| format!("{name} cannot go back"))?;
-            dbs.push((db, before.and_then(|before| before.private)));
+            let is_removed = db.published().page_count == 0;
+            let is_needed = |it: &Private| is_removed || it.mode & 0o004 == 0;
+            dbs.push((db, before.and_then(|it| it.rights).filter(is_needed)));
         }
         self.store(&index)?;
         let keeps = !index.is_repeat && self.has_room_to_keep();
         // INV-FILES-2: the files come before their rows.
         dbs.sort_by_key(|(db, _)| !db.name().is_files());
-        for (db, private) in dbs {
+        for (db, rights) in dbs {
             // Each write would wait in vain, while the next primary waits for this node.
             self.check_epoch(epoch)?;
             let name = db.name();
             let (files, main) = (self.site.files.as_deref(), self.mount.join(name.as_str()));
             let undone = match files.filter(|files| name.is_files() && files.can_restore()) {
                 Some(files) => undo_files(&db, files, keeps),
-                None => private
+                None => rights
                     .map_or(Ok(()), |Private { mode, owner }| {
                         restrict(&main, mode, owner)
                     })
-                    .with_context(|| format!("make {name} private"))
+                    .with_context(|| format!("set the mode of {name}"))
                     .and_then(|()| self.undo_database(&db, epoch, expected, keeps)),
             };
             self.site.ledger.end_generation();

@@ -111,6 +111,8 @@ fn undoes_every_kind_of_change(dir: &Path, count: usize, keys: &'static str) {
     let before = contents(&site.cluster.nodes[last], "column").unwrap();
     let names = || CHANGES.iter().map(|change| change.0).chain(others);
     names().for_each(|name| until_as_before(&site, name, &before));
+    let removed = site.cluster.nodes[last].path("removed");
+    let mode = fs::metadata(&removed).unwrap().permissions();
 
     deploy(&mut site, "scripted-crashes", &script);
     let node = &site.cluster.nodes[last];
@@ -129,6 +131,7 @@ fn undoes_every_kind_of_change(dir: &Path, count: usize, keys: &'static str) {
         file.read_exact(&mut head).unwrap();
         assert_eq!(head[18] == 2, *mode == "wal", "the mode of {name}");
     }
+    assert_eq!(fs::metadata(&removed).unwrap().permissions(), mode);
     assert!(!node.path("made").exists() && !node.path("moved").exists());
 
     site.replace(last, "v1");
