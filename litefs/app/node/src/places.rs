@@ -99,8 +99,9 @@ pub(crate) fn check_place(
     };
     bail!(
         "the place {shown} would hide the database {}, and programs would begin empty. If this is \
-         your volume, mount it elsewhere, and name it under `adopt`. Otherwise move the database \
-         out, and bring it in with `litefs import --name {}`",
+         your volume, mount it elsewhere, and name it under `adopt`. If the image's build has made \
+         it, remove it in the Dockerfile. Otherwise move the database out, and bring it in with \
+         `litefs import --name {}`",
         name.display(),
         word(place.name.join(&name)),
     )

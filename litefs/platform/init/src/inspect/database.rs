@@ -125,12 +125,7 @@ fn warn_of_scripts(
     all: &Databases,
     reasons: &mut Reasons,
 ) {
-    let words = program.iter().flat_map(|it| &it.command);
-    let names = words.filter_map(|word| word.rsplit('/').next());
-    for script in names.filter(|name| ["entry", "setup", ".sh"].iter().any(|it| name.contains(it)))
-    {
-        let paths = ["", "bin/", "docker/"].map(|dir| format!("{dir}{script}"));
-        let text = String::from_iter(paths.iter().filter_map(|it| inputs.project.small_text(it)));
+    for (script, text) in program.iter().flat_map(|it| it.scripts(inputs)) {
         for (variable, value) in all
             .env
             .iter()

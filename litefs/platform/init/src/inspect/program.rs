@@ -9,6 +9,8 @@ use crate::read::{Inputs, compose, kamal, words};
 
 /// The key under which a run remembers the `PORT` that it has set.
 const WRITTEN_PORT: &str = "written-port";
+/// These start a program as another user.
+const USER_CHANGERS: [&str; 4] = ["gosu", "su-exec", "setpriv", "runuser"];
 
 /// What litefs starts.
 #[derive(Debug)]
@@ -18,6 +20,45 @@ pub(crate) struct Program {
     pub(crate) workers: Vec<Worker>,
     /// Nothing for root.
     pub(crate) user: Option<String>,
+}
+
+impl Program {
+    /// Returns the names of the command's start scripts, and their texts in the project.
+    pub(super) fn scripts(&self, inputs: &Inputs<'_>) -> Vec<(&str, String)> {
+        let names = self
+            .command
+            .iter()
+            .filter_map(|word| word.rsplit('/').next());
+        let is_script = |name: &&str| ["entry", "setup", ".sh"].iter().any(|it| name.contains(it));
+        let text = |name: &str| {
+            let paths = ["", "bin/", "docker/"].map(|dir| format!("{dir}{name}"));
+            String::from_iter(paths.iter().filter_map(|it| inputs.project.small_text(it)))
+        };
+        names
+            .filter(is_script)
+            .map(|name| (name, text(name)))
+            .collect()
+    }
+
+    /// Says if the migration would make databases that the server cannot write.
+    fn warn_of_two_users(&self, inputs: &Inputs<'_>, reasons: &mut Reasons) {
+        let Some(migration) = self.migration.as_ref().filter(|_| self.user.is_none()) else {
+            return;
+        };
+        let mut server = self.command.clone();
+        server.extend(self.scripts(inputs).into_iter().map(|(_, text)| text));
+        let tool_in = |texts: &[String]| {
+            let mut words = texts.iter().flat_map(|it| it.split([' ', '\t', '\n', '/']));
+            words.find_map(|word| USER_CHANGERS.into_iter().find(|it| *it == word))
+        };
+        if let (Some(tool), None) = (tool_in(&server), tool_in(migration)) {
+            reasons.warn(format!(
+                "The server changes its user with {tool}, and the migration runs as root. The \
+                 server may be unable to write a database that the migration has made. Begin \
+                 `--migrate` with {tool} too."
+            ));
+        }
+    }
 }
 
 /// A command with one of these words names its web server.
@@ -142,12 +183,24 @@ pub(super) fn find(inputs: &Inputs<'_>, reasons: &mut Reasons) -> Option<Program
             .filter(|_| is_usual))
         .unwrap_or_else(|| Fact::new("none".to_owned(), "none was found; see --migrate"));
     let migration = Some(reasons.settle("migrate", migration)).filter(|line| line != "none");
-    Some(Program {
+    let program = Program {
         workers: workers::find(inputs, &command, reasons),
         command,
         migration: migration.map(|line| words::of_shell_line(&line, &[])),
         user: user(inputs, reasons),
-    })
+    };
+    program.warn_of_two_users(inputs, reasons);
+    // mattn's driver sets NORMAL (`synchronousMode` in its sqlite3.go). GORM's is built on it.
+    if ["github.com/mattn/go-sqlite3", "gorm.io/driver/sqlite"]
+        .iter()
+        .any(|it| inputs.framework.uses(it))
+    {
+        reasons.warn(
+            "With WAL, this driver does not sync its commits, so a failover can repeat a mail or \
+             a payment. Give the commit before such a call `_synchronous=FULL`.",
+        );
+    }
+    Some(program)
 }
 
 /// Splits `sh -c 'MIGRATION && PROGRAM'`, whose first part would fail on replicas.

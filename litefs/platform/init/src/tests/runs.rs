@@ -408,6 +408,38 @@ fn the_library_is_chosen_unless_the_program_may_be_static_or_go_without_cgo() {
 }
 
 #[test]
+fn a_driver_that_does_not_sync_is_named() {
+    let dockerfile = "FROM debian\nENV DATABASE_URL=file:/litefs/a.db\nEXPOSE 3000\nCMD [\"/a\"]\n";
+    for (driver, is_named) in [
+        ("github.com/mattn/go-sqlite3", true),
+        ("modernc.org/sqlite", false),
+    ] {
+        let manifest = format!("require {driver} v1.14.0");
+        let dir = Dir::with(&[("Dockerfile", dockerfile), ("go.mod", &manifest)]);
+        assert_eq!(dir.init("").says("_synchronous=FULL"), is_named, "{driver}");
+    }
+}
+
+#[test]
+fn a_migration_as_root_beside_a_server_that_changes_its_user_is_named() {
+    let dockerfile =
+        "FROM debian\nENV DATABASE_URL=file:/litefs/a.db\nEXPOSE 3000\nCMD [\"/entry.sh\"]\n";
+    for (script, flags, is_named) in [
+        ("exec /usr/bin/gosu app /a", "--migrate /migrate", true),
+        ("exec gosu app /a", "--migrate none", false),
+        ("exec gosu app /a", "--migrate /migrate --user app", false),
+        ("exec /a", "--migrate /migrate", false),
+    ] {
+        let dir = Dir::with(&[("Dockerfile", dockerfile), ("entry.sh", script)]);
+        assert_eq!(
+            dir.init(flags).says("changes its user"),
+            is_named,
+            "{flags}"
+        );
+    }
+}
+
+#[test]
 fn a_later_run_writes_the_kind_that_replaces_a_former_one() {
     for (former, kind) in [
         ("sqlite-immediate", "sqlite-preload"),
