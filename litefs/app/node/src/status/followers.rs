@@ -22,6 +22,7 @@ use crate::ask;
 use litefs_api::status::{Detail, Introduction, NodeStatus};
 use litefs_api::summary::Pick;
 use litefs_base::clock::{self, millis};
+use litefs_config::NodeUrl;
 use litefs_rpc::NodeError;
 use litefs_rpc::cluster::parse_id;
 
@@ -110,7 +111,7 @@ impl Desk {
                 let what = format!("{} does not follow this node", told.node.hostname);
                 NodeError::conflict(what, "send the introduction to the primary")
             })?;
-        let is_reached = !told.node.url.is_empty()
+        let is_reached = told.node.url.parse::<NodeUrl>().is_ok()
             && (ask::status(&self.peers, &told.node.url, Detail::Nodes).await)
                 .is_ok_and(|status| status.node.id == told.node.id);
         if !is_reached {
