@@ -175,6 +175,9 @@ async fn decide(args: &Args) -> anyhow::Result<(Decision, Option<Upgraded>)> {
     if args.if_candidate && !info.candidate {
         return Ok((Decision::Skip, None));
     }
+    if args.with_halt_lock_on.is_none() {
+        enter_region(&info)?;
+    }
     if info.preloads
         && let Err(why) = litefs_exec::preload::install(info.preload_parent.as_deref())
     {
@@ -202,6 +205,18 @@ async fn decide(args: &Args) -> anyhow::Result<(Decision, Option<Upgraded>)> {
     }
     args.say("node is ready, starting the program");
     Ok((Decision::Exec, hold))
+}
+
+/// Under `litefs dev`, goes into the region's copy of the project. In the project itself, the
+/// program would change the user's original database.
+fn enter_region(info: &NodeInfo) -> anyhow::Result<()> {
+    let own = std::env::current_dir().ok();
+    if let Some(copy) = own.and_then(|own| super::dev::files::in_region(info.path.as_ref(), &own)) {
+        let shown = copy.display();
+        std::env::set_current_dir(&copy).with_context(|| format!("enter {shown}"))?;
+        eprintln!("litefs: the program runs in this region's copy of the project, {shown}");
+    }
+    Ok(())
 }
 
 /// Waits until the program's paths lead into the mount. A link with `if-primary` is made only

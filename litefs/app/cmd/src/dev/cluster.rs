@@ -130,6 +130,9 @@ impl Cluster {
     }
 
     fn make_copies(&mut self, args: &Args) -> anyhow::Result<()> {
+        let sign = self.dir.join(super::files::COPIED_PROJECT);
+        // Only an earlier run with copies has left one.
+        let _ = fs::remove_file(&sign);
         if !self.plan.has_program() {
             return Ok(());
         }
@@ -151,6 +154,7 @@ impl Cluster {
         let regions = Vec::from_iter(self.nodes.iter().map(|node| &*node.name));
         let copies = Copies::make(&self.project, &self.dir.join("files"), &regions, links)
             .context("copy this directory for each region (--shared-files needs no copy)")?;
+        std::os::unix::fs::symlink(&self.project, sign).context("make a link to the project")?;
         for path in &copies.shared {
             let path = path.display();
             say(format_args!(

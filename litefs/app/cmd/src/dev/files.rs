@@ -20,6 +20,8 @@ use serde::{Deserialize, Serialize};
 
 use super::program::{Link, moved};
 
+/// In the cluster's directory: a link to the project, while the regions work in copies of it.
+pub(super) const COPIED_PROJECT: &str = ".nodes/project";
 /// A top directory with more names or bytes is shared. So are all after `TOTAL` times as much.
 const MAX_NAME_COUNT: usize = 20_000;
 const MAX_LEN: u64 = 256 << 20;
@@ -264,6 +266,16 @@ fn names(top: &Path, dir: &Path) -> Vec<PathBuf> {
 pub(super) fn copy_in(project: &Path, dir: &Path) -> PathBuf {
     let names = Vec::from_iter(project.ancestors().take(2).filter_map(Path::file_name));
     dir.join(PathBuf::from_iter(names.iter().rev()))
+}
+
+/// Returns the counterpart of a directory of the project in the copy of the region with this mount.
+/// Other directories have none, and neither has a mount outside `litefs dev`.
+pub(crate) fn in_region(mount: &Path, own: &Path) -> Option<PathBuf> {
+    let (dir, region) = mount.parent().zip(mount.file_name())?;
+    let project = fs::read_link(dir.join(COPIED_PROJECT)).ok()?;
+    let below = own.strip_prefix(&project).ok()?;
+    let copy = copy_in(&project, &dir.join("files").join(region));
+    (!own.starts_with(dir)).then(|| copy.join(below))
 }
 
 /// Makes the two directories above a copy, with links to the project's neighbours. Returns the

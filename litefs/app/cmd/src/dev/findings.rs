@@ -219,12 +219,12 @@ impl Findings {
     }
 
     /// Says whether the program is ready to deploy. `doubt` is a further reason against it, and
-    /// `lack` what the program has yet to show. `limits` names the parts of the plan that have not run.
+    /// `lack` what the program has yet to show. `ending` follows a yes.
     pub(super) fn conclusion(
         &self,
         doubt: Option<String>,
         lack: Option<&str>,
-        limits: &str,
+        ending: &str,
     ) -> String {
         let is_grave = |it: &&Finding| {
             (it.severity == Severity::Danger || GRAVE.contains(&&*it.id))
@@ -249,9 +249,9 @@ impl Findings {
                 "The program is untested: {lack}. Run it again, open a page, and save something. \
                  If that fails, read the program's output."
             ),
-            (true, None) => format!(
-                "The program is ready to deploy, as far as you have used it.{limits} Next: `litefs init`."
-            ),
+            (true, None) => {
+                format!("The program is ready to deploy, as far as you have used it.{ending}")
+            }
             (false, _) => format!(
                 "Still open:\n{reasons}The program is NOT ready to deploy.{}",
                 next.unwrap_or_default()

@@ -21,7 +21,6 @@
 //! | `probes`, `outcome` | writes and reads during a drill; says what became of that |
 //! | `release`, `rehearsal` | names the release; deploys the working directory |
 //! | `findings`, `screen` | show what the nodes find out about the program |
-//! | `local` | tells other commands of this cluster |
 //!
 //! It needs no privilege beyond FUSE: the nodes are ordinary processes on loopback.
 
@@ -32,7 +31,7 @@ mod directory;
 mod drills;
 mod entries;
 mod evidence;
-mod files;
+pub(crate) mod files;
 mod findings;
 mod found;
 mod homes;
@@ -361,8 +360,11 @@ fn conclude(
     let mut lines = outlook::lines(cluster, project);
     let earlier = (cluster.plan.program.state.outside.iter()).filter(|it| !places.contains(it));
     lines.extend(earlier.map(|it| format!("WARNING: {}", litefs_init::left_outside(it))));
-    let limits = cluster.plan.program.limits();
-    lines.push(findings.conclusion(doubt.or(unchecked), lack, &limits));
+    let mut ending = cluster.plan.program.limits();
+    if project.file.is_none() {
+        ending.push_str(" Next: `litefs init`.");
+    }
+    lines.push(findings.conclusion(doubt.or(unchecked), lack, &ending));
     lines
 }
 
