@@ -142,7 +142,7 @@ fn the_cluster_follows_its_files_once_all_voters_agree_and_holds_open_connection
 }
 
 #[test]
-fn voters_that_ask_for_different_safe_values_get_quorum() {
+fn voters_that_ask_for_different_safe_values_get_quorum_until_they_agree() {
     let dir = litefs_testkit::fixture!();
     let mut cluster = Cluster::start(
         dir.path(),
@@ -161,6 +161,8 @@ fn voters_that_ask_for_different_safe_values_get_quorum() {
         restart(node, keys);
     }
     wait_for("the switch", || durability(&cluster) == "quorum");
+    restart(&mut cluster.nodes[2], "durability: gated\n");
+    wait_for("the files to count", || durability(&cluster) == "gated");
 }
 
 #[test]

@@ -219,6 +219,22 @@ fn a_place_that_would_hide_a_database_or_a_mount_is_refused() {
 }
 
 #[test]
+fn a_database_that_was_made_below_the_mount_beside_its_namesake_is_named() {
+    let dir = litefs_testkit::fixture!();
+    let mut node = alone(dir.path(), Options::default());
+    node.launch();
+    node.open("a.db")
+        .execute_batch("CREATE TABLE t(x)")
+        .unwrap();
+    node.stop();
+    let bare = Connection::open(node.path("a.db")).unwrap();
+    bare.execute_batch("CREATE TABLE u(x)").unwrap();
+    drop(bare);
+    node.launch();
+    assert!(node.log().contains("the mount hides this database"));
+}
+
+#[test]
 fn a_new_node_does_not_begin_empty_beside_a_database_in_its_data_directory() {
     let dir = litefs_testkit::fixture!();
     let mut node = alone(dir.path(), Options::default());

@@ -41,7 +41,8 @@ pub(super) fn start(key_file: Option<&Path>, data_dir: &DataDir) -> anyhow::Resu
 
 fn read(path: &Path) -> Result<Keys, ConfigError> {
     Keys::read(path).map_err(|error| {
-        let remedy = "restore the file, or make a first key with `litefs secret new FILE`";
+        let remedy =
+            "save the file as UTF-8, restore it, or make a first key with `litefs secret new FILE`";
         ConfigError::setting(SETTING, format!("{}: {error}", path.display()), remedy)
     })
 }

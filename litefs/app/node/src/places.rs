@@ -21,8 +21,16 @@ pub(crate) fn check_mount_point(config: &Resolved, data_dir: &DataDir) -> anyhow
     if config.lease.role == Role::Witness || DataDir::describe_mount(dir, 0).is_some() {
         return Ok(());
     }
-    let mut hidden = databases_below(dir);
-    hidden.retain(|name| !data_dir.files().join(name).exists());
+    let has_namesake = |name: &PathBuf| data_dir.files().join(name).exists();
+    let (namesakes, hidden): (Vec<_>, Vec<_>) =
+        databases_below(dir).into_iter().partition(has_namesake);
+    for name in namesakes {
+        tracing::error!(
+            file = %dir.join(name).display(),
+            "the mount hides this database, and programs get the cluster's of that name. A program \
+             may have written it while litefs was down: stop the node, and move the file out"
+        );
+    }
     let Some(name) = hidden.first() else {
         return Ok(());
     };

@@ -52,6 +52,8 @@ impl Members {
                 cluster
                     .propose(Command::SetDurability { db, value })
                     .await?;
+                // Without this note, it would count as an operator's choice, and stay for good.
+                (cluster.propose(Command::NoteFileDurability(Durability::Quorum))).await?;
                 tracing::info!("the durability is now `quorum`: no voter's file asks for less");
                 self.ports.hold_commits().await;
             } else if is_change && is_news("switch the durability", obstacle) {
