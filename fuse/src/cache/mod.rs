@@ -44,7 +44,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
@@ -86,6 +86,8 @@ pub(crate) struct Cached {
     /// Never held while the mount is used.
     followed: Mutex<Option<Followed>>,
     pub(crate) backlog: backlog::Backlog,
+    /// Counts the calls of [`Cache::end_lease`].
+    pub(crate) ended_count: AtomicU64,
 }
 
 #[derive(Debug)]
@@ -210,10 +212,12 @@ impl Cache {
         Ok(true)
     }
 
-    /// Lets programs write a `Written` file without asking, for a [`LEASE`] at a time.
-    pub(crate) fn grant_lease(&self, node: &Node, is_granted: bool) {
+    /// Lets programs write a `Written` file without asking, for a [`LEASE`] at a time. That needs
+    /// the [`Cached::ended_count`] from before the volume was asked: a later end still counts.
+    pub(crate) fn grant_lease(&self, node: &Node, ended_count: Option<u64>) {
         node.cached.with_written(|written| {
-            written.is_leased = is_granted;
+            let now = node.cached.ended_count.load(Ordering::Acquire);
+            written.is_leased = ended_count == Some(now);
             written.dirty_until = Some(Instant::now() + LEASE);
         });
     }
@@ -231,6 +235,7 @@ impl Cache {
 
     /// Makes the next write to a file ask first. Does not wait.
     pub(crate) fn end_lease(&self, node: &Node) {
+        node.cached.ended_count.fetch_add(1, Ordering::AcqRel);
         (node.cached).with_written(|written| written.is_leased = false);
         self.kernel.forget_attributes(node.ino);
     }

@@ -97,9 +97,10 @@ impl<V: Volume> Shared<V> {
                 Err(e) => return Err(e.raw_os_error().map_or(Errno::EIO, Errno::from_i32)),
             }
         };
+        let ended_count = node.cached.ended_count.load(Ordering::Acquire);
         self.volume.before_cached_write(&path, is_first);
         let has_room = has_room(&file);
-        cache.grant_lease(node, has_room);
+        cache.grant_lease(node, has_room.then_some(ended_count));
         // The volume may have taken the file over since the first check.
         check().inspect_err(|_| match is_first {
             true => cache.take_over(node),

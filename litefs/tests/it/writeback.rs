@@ -259,6 +259,30 @@ fn a_write_without_sqlite_right_after_a_commit_is_captured() {
     }
 }
 
+#[test]
+fn the_daemon_follows_the_wal_index_although_connections_come_and_go() {
+    let dir = litefs_testkit::fixture!();
+    let primary = Node::primary(dir.path(), OFF);
+    drop(create(&primary, "a.db", "PRAGMA journal_mode=wal"));
+    let visit = |no: u32| {
+        let db = Connection::open(primary.path("a.db")).unwrap();
+        // The last connection removes the wal-index, while the next opens the WAL or makes one.
+        let _ = db.query_row("SELECT count(*) FROM sqlite_schema", [], |_| Ok(()));
+        no.is_multiple_of(8).then(|| insert(&db))
+    };
+    std::thread::scope(|scope| {
+        for _ in 0..3 {
+            scope.spawn(|| (0..200).for_each(|no| drop(visit(no))));
+        }
+    });
+    assert!(!primary.log().contains("cannot open the wal-index"));
+    let db = primary.open("a.db");
+    insert(&db).unwrap();
+    let open = fs::read_dir(format!("/proc/{}/fd", primary.pid())).unwrap();
+    let mut open = open.filter_map(|fd| fs::read_link(fd.ok()?.path()).ok());
+    assert!(open.any(|path| path == primary.path("a.db-shm")));
+}
+
 /// File times in the cache are as coarse as the kernel's tick.
 #[test]
 fn a_commit_without_a_journal_right_after_one_with_a_journal_is_captured() {

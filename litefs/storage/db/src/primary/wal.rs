@@ -8,6 +8,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::fs::File;
+use std::io::ErrorKind::NotFound;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
@@ -638,15 +639,18 @@ impl Primary<'_> {
             inner.settle_pending();
             inner.forget_index_change();
         }
-        if let Err(error) = inv.follow_shared_memory(&index) {
-            self.programs
-                .is_index_unreadable
-                .store(true, Ordering::Release);
-            tracing::warn!(
-                db = %self.name, %error,
-                "cannot open the wal-index in the mount: replicas may get the last commit of a \
-                 program that is killed, although it did not take place"
-            );
+        match inv.follow_shared_memory(&index) {
+            Ok(()) => {}
+            // The caller only opens the WAL, while another program makes or removes the wal-index.
+            Err(error) if error.kind() == NotFound => self.programs.attach_at_next_write(),
+            Err(error) => {
+                (self.programs.is_index_unreadable).store(true, Ordering::Release);
+                tracing::warn!(
+                    db = %self.name, %error,
+                    "cannot open the wal-index in the mount: replicas may get the last commit of \
+                     a program that is killed, although it did not take place"
+                );
+            }
         }
         // A capture that goes by the frames must not see the coming write.
         self.wait_for_capture();

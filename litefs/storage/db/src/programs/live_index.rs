@@ -53,8 +53,13 @@ impl Programs {
         self.index_replaced();
         self.index_users.fetch_add(1, Ordering::AcqRel);
         self.is_index_unreadable.store(false, Ordering::Release);
+        // This may be a new wal-index.
+        self.attach_at_next_write();
+    }
+
+    /// Has the next write to the WAL ask first, so that it attaches the wal-index.
+    pub(crate) fn attach_at_next_write(&self) {
         if !self.files.node.has_passthrough() {
-            // This may be a new wal-index, which the next write to the WAL must attach.
             self.files.node.invalidate(|inv| {
                 let wal = inv.file(&with_suffix(&self.files.paths.relative, "-wal"));
                 wal.iter().for_each(|wal| inv.ask_before_write(wal));
