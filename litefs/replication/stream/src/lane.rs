@@ -589,8 +589,13 @@ impl Lane {
                 }
             }
             Job::Single(What::Gated(epoch, confirmed)) => {
+                let before = sink.applied(&self.db).pos;
                 work.applied = sink.set_gated(&self.db, *epoch, confirmed.is_some())?;
                 if let Some(pos) = confirmed {
+                    if work.applied.pos.txid > before.txid {
+                        // A hidden commit is shown, and gets no `Decided`. The sender may lack it.
+                        self.nak(work, work.applied.pos);
+                    }
                     work.applied = sink.confirmed(&self.db, *epoch, *pos)?;
                 }
             }
