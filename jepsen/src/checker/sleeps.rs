@@ -24,6 +24,8 @@ const HUNG: Micros = 10_000_000;
 /// litefs dates an incident from a node's last sign of life. That is at most the longest lease of a
 /// busy machine before the node's end.
 const BACKDATED: Micros = 3_000_000;
+/// The impact of an outage that began while the other voters were falling asleep.
+const UNSEEN: &str = "Writes stopped for at most";
 
 /// The only request of one visitor.
 #[derive(Debug, Clone, Default)]
@@ -140,12 +142,23 @@ impl Sleeps {
         let stops =
             recent(Kind::IncidentAfterStop, &self.outages, began).filter(|_| is_of(OF_STOP));
         let at = (began + BACKDATED).min(incident.ended.unwrap_or(Micros::MAX));
-        excuses.charge(kills.chain(stops), at)
+        if excuses.charge(kills.clone().chain(stops), at) {
+            return true;
+        }
+        // Such a record has only an earlier bound of its beginning. It names the lost primary.
+        let is_unseen = incident.impact.starts_with(UNSEEN);
+        let is_named = |kill: &Excuse| incident.nodes.first() == Some(&format!("n{}", kill.node));
+        let ended = incident.ended.filter(|_| is_unseen);
+        ended.is_some_and(|ended| excuses.charge(kills.filter(is_named), ended))
     }
 }
 
 /// Returns the faults whose effects may last until the moment `at`.
-fn recent(kind: Kind, faults: &[(usize, Micros)], at: Micros) -> impl Iterator<Item = Excuse> {
+fn recent(
+    kind: Kind,
+    faults: &[(usize, Micros)],
+    at: Micros,
+) -> impl Iterator<Item = Excuse> + Clone {
     let all = (faults.iter()).map(move |&(node, began)| Excuse { kind, began, node });
     all.filter(move |fault| at <= fault.began + NEAR)
 }
@@ -348,6 +361,19 @@ mod tests {
             };
             let count = unexcused_count(Vec::new(), vec![incident]);
             assert_eq!(count == 0, is_excused, "{kind} {began} {ended:?}");
+        }
+    }
+
+    #[test]
+    fn an_outage_whose_beginning_no_node_saw_needs_the_kill_of_its_primary_before_its_end() {
+        for (primary, ended, count) in [("n1", 104, 0), ("n0", 104, 1), ("n1", 99, 1)] {
+            let incident = Incident {
+                impact: format!("{UNSEEN} 9 s"),
+                nodes: vec![primary.to_owned()],
+                ended: Some(ended * SECOND),
+                ..incident(94 * SECOND)
+            };
+            assert_eq!(unexcused_count(Vec::new(), vec![incident]), count);
         }
     }
 
