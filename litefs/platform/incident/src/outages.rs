@@ -154,7 +154,7 @@ fn ended<'a>(
     let began_ms = match seen_ms {
         Some(ms) if facts.len() == 1 && !is_planned => ms.max(own_ms),
         Some(ms) => ms,
-        None => own_ms.min(facts[0].time_ms),
+        None => (own_ms.min(facts[0].time_ms)).max(stop.map_or(0, |it| needed_ms(all, it, opened))),
     };
     let mut draft = Draft::new(Kind::Failover, facts, Some(opened));
     // A network that heals delivers old heartbeats, so the former primary knows better.
@@ -199,6 +199,14 @@ fn ended<'a>(
         .evidence
         .extend(returned.into_iter().chain(stop).chain(lease_end));
     Some(draft)
+}
+
+/// Returns since when a primary that has stopped was missed. After a sleep, that is the first start.
+fn needed_ms(all: &[Fact], stop: &Fact, opened: &Fact) -> i64 {
+    let mut between = (all.iter()).filter(|f| (stop.time_ms..opened.time_ms).contains(&f.time_ms));
+    let wake =
+        between.find(|fact| stop.sleep.is_some() && matches!(fact.what, What::Started { .. }));
+    wake.unwrap_or(stop).time_ms
 }
 
 /// Returns whether the journal cannot tell how the former primary has ended. Many sleeps push the

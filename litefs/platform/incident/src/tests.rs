@@ -660,6 +660,26 @@ fn story_with(facts: Vec<(i64, &str, What)>, change: impl Fn(&mut Fact)) -> Jour
 }
 
 #[test]
+fn an_outage_that_nobody_saw_begins_no_earlier_than_the_stop_and_leaves_a_sleep_out() {
+    for (has_slept, stopped_ms) in [(false, 61_000), (true, 3000)] {
+        let facts = vec![
+            first(),
+            (40, "a", What::Stopping),
+            (98, "a", started(Ending::Clean)),
+            (100, "a", started(Ending::Killed)),
+            (101, "a", opened(2, None, false, 90_000)),
+        ];
+        let journal = story_with(facts, |fact| {
+            let (url, hours) = Default::default();
+            let nap = crate::Nap { url, hours };
+            fact.sleep = (has_slept && fact.what == What::Stopping).then_some(nap);
+        });
+        let outage = only(&journal, Kind::Failover);
+        assert_eq!(outage.writes_stopped_ms, Some(stopped_ms));
+    }
+}
+
+#[test]
 fn where_pages_need_a_primary_a_failover_lasts_until_one_is_served() {
     let mut facts = vec![
         first(),
