@@ -17,6 +17,20 @@ use rustix::process::{Pid, PidfdFlags};
 
 use litefs_exec::{ExecError, FORWARDED};
 
+/// Prepares a program. Its `PWD` names this process's directory, which `litefs run` may have changed.
+pub(super) fn prepare(program: &OsString, args: &[OsString]) -> Command {
+    let mut starting = Command::new(program);
+    litefs_exec::prepare_environment(starting.args(args));
+    let named = std::env::var_os("PWD").and_then(|it| std::fs::canonicalize(it).ok());
+    if let Some((_, own)) = named
+        .zip(std::env::current_dir().ok())
+        .filter(|(named, own)| named != own)
+    {
+        starting.env("PWD", own);
+    }
+    starting
+}
+
 /// Runs a program to its end and returns its exit code, 128 + N if signal N ended it.
 ///
 /// Call it while this process has no other thread, which signals could reach. The program is killed
@@ -31,8 +45,7 @@ pub(super) fn run(command: &[OsString]) -> Result<i32, ExecError> {
     // From before the program starts, so that no signal is lost.
     let (signals, before) = take_signals().map_err(failed)?;
     let parent = rustix::process::getpid();
-    let mut starting = Command::new(program);
-    litefs_exec::prepare_environment(starting.args(args));
+    let mut starting = prepare(program, args);
     // SAFETY: between fork and exec only system calls are made; nothing allocates or locks.
     unsafe {
         starting.pre_exec(move || {

@@ -309,9 +309,7 @@ fn not_ready(client: &Client, limit: Duration, last: Option<ClientError>) -> any
 /// Becomes the program; returns only if that fails.
 fn exec(command: &[OsString]) -> ExecError {
     let (program, args) = command.split_first().expect("clap requires a command");
-    let mut starting = std::process::Command::new(program);
-    litefs_exec::prepare_environment(&mut starting);
-    let source = starting.args(args).exec();
+    let source = super::child::prepare(program, args).exec();
     ExecError::start(&program.to_string_lossy(), source)
 }
 

@@ -590,12 +590,14 @@ impl Lane {
             }
             Job::Single(What::Gated(epoch, confirmed)) => {
                 let before = sink.applied(&self.db).pos;
-                work.applied = sink.set_gated(&self.db, *epoch, confirmed.is_some())?;
+                let switched = sink.set_gated(&self.db, *epoch, confirmed.is_some());
+                let have = sink.applied(&self.db).pos;
+                if confirmed.is_some() && have.txid > before.txid {
+                    // A hidden commit is shown, and gets no `Decided`. The sender may lack it.
+                    self.nak(work, have);
+                }
+                work.applied = switched?;
                 if let Some(pos) = confirmed {
-                    if work.applied.pos.txid > before.txid {
-                        // A hidden commit is shown, and gets no `Decided`. The sender may lack it.
-                        self.nak(work, work.applied.pos);
-                    }
                     work.applied = sink.confirmed(&self.db, *epoch, *pos)?;
                 }
             }

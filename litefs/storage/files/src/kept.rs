@@ -5,8 +5,9 @@
 //! ```
 //!
 //! `undone-files` has the versions of a failed migration in the same way, and `unclosed-files` the
-//! files that were open at a kill. Both are listed, but raise no alarm. No program had closed the
-//! last writes to such a file, so the oldest make room for new ones.
+//! files that were open at a kill. Both are listed, but raise no alarm. The oldest of the latter
+//! make room for new ones. They have writes that were never closed, or a version that a program had
+//! begun to overwrite, and a power cut on one machine loses both.
 
 use std::fs;
 use std::io;
@@ -75,23 +76,27 @@ impl Keeper {
     }
 
     /// Removes the oldest directories that are beyond the limit.
-    fn prune(&self) -> io::Result<()> {
+    fn prune(&self) {
         let mut len = 0;
         for kept in list_in(std::slice::from_ref(&self.dir)).iter().rev() {
             len += kept.len;
             if len > self.max_len {
-                fs::remove_dir_all(&kept.dir)?;
-                tracing::info!(dir = %kept.dir.display(), "removed old copies of files that were open at a kill");
+                let dir = kept.dir.display();
+                match fs::remove_dir_all(&kept.dir) {
+                    Ok(()) => {
+                        tracing::info!(%dir, "removed old copies of files that were open at a kill")
+                    }
+                    Err(error) => tracing::warn!(%dir, %error, "cannot remove old copies of files"),
+                }
             }
         }
-        Ok(())
     }
 
     /// Returns a free place for a file, in a directory that exists.
     pub(crate) fn place_for(&mut self, path: &Path) -> io::Result<PathBuf> {
         if !(0..TOGETHER_MS).contains(&(wall_ms() - self.began_ms)) {
             if self.max_len < u64::MAX {
-                self.prune()?;
+                self.prune();
             }
             self.began_ms = wall_ms();
         }

@@ -45,8 +45,8 @@ says '^The program is untested: it has committed nothing'
 dev
 prints '^sesame 2$' curl -sf -X POST http://localhost:8081
 # A command reaches the cluster's database. The original is compared below.
-litefs run --promote -- python3 -c 'import sqlite3
-with sqlite3.connect("data/store") as db: db.execute("insert into notes values (3)")'
+litefs run --promote -- python3 -c 'import os, sqlite3
+with sqlite3.connect(os.environ["PWD"] + "/data/store") as db: db.execute("insert into notes values (3)")'
 prints '^sesame 3$' curl -sf http://localhost:8080
 echo q >&3
 ended 0

@@ -47,15 +47,18 @@ impl Members {
         if let Some(Dissent { obstacle, .. }) = dissent.first() {
             // Voters with and without a proxy have different defaults. `quorum` serves both.
             let all_are_safe = is_safe(file) && dissent.iter().all(|it| it.asks_for_safe);
-            if is_change && all_are_safe && state.durability == Durability::Async {
+            // Once `quorum` is noted, `async` is an operator's choice.
+            let is_left = state.durability == Durability::Async
+                && state.file_durability != Some(Durability::Quorum);
+            if is_change && all_are_safe && is_left {
                 let (db, value) = (None, Some(Durability::Quorum));
                 cluster
                     .propose(Command::SetDurability { db, value })
                     .await?;
-                // Without this note, it would count as an operator's choice, and stay for good.
-                (cluster.propose(Command::NoteFileDurability(Durability::Quorum))).await?;
                 tracing::info!("the durability is now `quorum`: no voter's file asks for less");
                 self.ports.hold_commits().await;
+                // Without this note, it would count as an operator's choice, and stay for good.
+                (cluster.propose(Command::NoteFileDurability(Durability::Quorum))).await?;
             } else if is_change && is_news("switch the durability", obstacle) {
                 let now = show_durability(state.durability);
                 tracing::warn!(

@@ -167,7 +167,8 @@ impl AtSync<'_> {
     /// Returns whether the next writer may have overwritten a pending commit unrefused.
     fn may_be_overwritten(&self, pending: PendingCommit, extent: &Extent) -> bool {
         // The last write of such a commit may still be under way, unless some commit is shown.
-        let is_followed = matches!(extent, Extent::Index(it) if it.mx_frame > pending.shown_count);
+        let is_followed = matches!(extent, Extent::Index(it)
+            if it.mx_frame > pending.shown_count || (it.salts.0, it.salts.1) != pending.salts);
         let refuses =
             || self.0.node.commit_wait_of(self.0.name).is_some() || self.0.status.is_borrowed();
         pending.guard == Guard::Index || is_followed && !refuses()

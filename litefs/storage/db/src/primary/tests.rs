@@ -275,12 +275,15 @@ fn after_an_unshown_commit(dir: &std::path::Path) -> Writer {
 #[test]
 fn a_commit_of_quorum_that_is_overwritten_under_gated_is_taken_back() {
     let longer = [(2, 2), (6, 2), (4, 3), (1, 2)];
-    for count in 1..=longer.len() {
+    for (count, is_reset) in (1..=longer.len()).flat_map(|it| [(it, false), (it, true)]) {
         let dir = tempfile::tempdir().unwrap();
         let mut writer = after_an_unshown_commit(dir.path());
         let pos = writer.db.pos();
         writer.db.primary().capture_wal().unwrap();
         assert_eq!(writer.db.pos(), pos, "its program may still show it");
+        if is_reset {
+            writer.checkpoint(false).unwrap();
+        }
         let mut txn = writer.begin();
         (writer.frames(&mut txn, &made(&longer[..count]), true)).unwrap();
         writer.db.primary().capture_wal().unwrap();

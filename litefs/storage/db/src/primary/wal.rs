@@ -632,7 +632,8 @@ impl Primary<'_> {
             return;
         };
         let Some(index) = inv.file(&with_suffix(&self.paths.relative, "-shm")) else {
-            return; // it was removed
+            // It was removed, or is about to be made.
+            return self.programs.attach_at_next_write();
         };
         if let Some(mut inner) = self.lock_if_writable() {
             // The wal-index was built from the frames, so it shows all that was written before.

@@ -193,8 +193,13 @@ impl Replica<'_> {
         }
         self.status.switch_gate_on();
         self.status.gate.keep_on()?;
+        let before = self.status.pos();
         if let Some(inner) = self.state.lock().role() {
-            self.show_hidden(inner)?; // a commit from the time of `quorum`
+            self.show_hidden(inner)?; // one from the time of `quorum`, or one in doubt
+        }
+        if self.status.pos() != before {
+            // The comparison with the sender's history had left it out. A twin changes `applied`.
+            let _ = self.check_descent();
         }
         self.sync_applied()
     }
