@@ -25,6 +25,7 @@ use litefs_sqlite_format::wal::{
 };
 use litefs_sqlite_format::wal_index::{self, HEADER_LEN, SUMMED_HEADER_LEN};
 
+use super::frames::UNSIGNED;
 use super::pending::{Guard, PendingCommit};
 use super::wal::Extent;
 use super::writable::LastCommit;
@@ -193,7 +194,8 @@ impl AtSync<'_> {
         // The WAL's own checksum is weak (INV-HELD-3).
         let is_logged = |head: WalFrameHeader| {
             let page_sum = page_checksum(head.pgno, &frame[WAL_FRAME_HEADER_LEN..]);
-            head.checksum == pending.sum
+            // A frame that was logged without a checksum gets one afterwards.
+            [head.checksum, UNSIGNED].contains(&pending.sum)
                 && inner
                     .checksums
                     .get(head.pgno)

@@ -169,7 +169,9 @@ proptest! {
         writer.frames(&mut writer.begin(), &made(&[(2, 2)]), true).unwrap();
         writer.db.primary().capture_wal().unwrap();
         for pages in &commits {
-            writer.frames(&mut writer.begin(), &made(pages), true).unwrap();
+            // Only its checksum tells a damaged last frame from padding, so no two pages collide.
+            let pages = Vec::from_iter(pages.iter().map(|(pgno, value)| (*pgno, value & 2)));
+            writer.frames(&mut writer.begin(), &made(&pages), true).unwrap();
         }
         let damaged = 2 + u32::try_from(frame.index(commits.concat().len())).unwrap();
         writer.damage(damaged, in_frame);
@@ -355,6 +357,24 @@ fn a_commit_that_gets_its_checksums_afterwards_lets_no_old_page_stand_in_in_the_
 }
 
 /// SQLite takes new salts in the middle of this transaction.
+#[test]
+fn a_commit_that_gets_its_last_checksum_afterwards_is_not_taken_for_overwritten() {
+    let spills = [vec![(2, 0), (6, 0)], vec![(6, 0)]].map(Act::Spill);
+    let acts = [&[Act::Savepoint][..], &spills, &[Act::RollBackTo]].concat();
+    let kind = Kind {
+        forgets_checksums: true,
+        is_watched: true,
+        ..PLAIN
+    };
+    run(
+        kind,
+        &[
+            Step::Commit(acts, vec![(1, 0), (2, 0)]),
+            Step::Commit(Vec::new(), vec![(1, 0)]),
+        ],
+    );
+}
+
 #[test]
 fn a_first_commit_without_checksums_waits_after_a_savepoint_at_its_start() {
     let kind = Kind {
