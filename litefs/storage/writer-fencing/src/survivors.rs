@@ -176,9 +176,20 @@ fn process_of(thread: u32) -> Option<i32> {
 pub fn of_databases(found: Vec<Survivor>, files: &Path) -> Vec<Survivor> {
     let is_one = |s: &Survivor| {
         let main = files.join(main_of(&s.path));
-        (is_database(&main) || with_suffix(&main, "-wal").exists()) && !is_served(s)
+        (is_database(&main) || with_suffix(&main, "-wal").exists())
+            && !is_served(s)
+            && !has_ended(s.pid)
     };
     found.into_iter().filter(is_one).collect()
+}
+
+/// Returns whether a process has no descriptors left. Another node of this machine that is killed
+/// during the search answers for its files no longer.
+fn has_ended(pid: i32) -> bool {
+    match fs::read_dir(format!("/proc/{pid}/fd")) {
+        Ok(mut all) => all.next().is_none(),
+        Err(error) => error.kind() == std::io::ErrorKind::NotFound,
+    }
 }
 
 /// Returns whether a daemon answers for the file. Then the former mount's numbers have gone to
@@ -315,4 +326,26 @@ pub(super) fn main_of(path: &Path) -> PathBuf {
         .find_map(|suffix| text.strip_suffix(suffix))
         .unwrap_or(text);
     main.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
+
+    use super::*;
+
+    #[test]
+    fn a_process_has_ended_from_its_exit_on() {
+        assert!(!has_ended(std::process::id().cast_signed()));
+        let mut child = std::process::Command::new("true").spawn().unwrap();
+        let (pid, unreaped) = (
+            child.id().cast_signed(),
+            WaitIdOptions::EXITED | WaitIdOptions::NOWAIT,
+        );
+        waitid(WaitId::Pid(Pid::from_child(&child)), unreaped).unwrap();
+        // Only root may list the descriptors of a zombie.
+        assert!(has_ended(pid) || !rustix::process::geteuid().is_root());
+        child.wait().unwrap();
+        assert!(has_ended(pid));
+    }
 }
