@@ -355,7 +355,11 @@ impl Node {
         if let Some(mut child) = self.child.take() {
             let pid = i32::try_from(child.id()).unwrap();
             // SAFETY: the child is ours and not yet waited for.
-            unsafe { libc::kill(pid, signal) };
+            unsafe {
+                libc::kill(pid, signal);
+                // A test that fails may have left it suspended.
+                libc::kill(pid, libc::SIGCONT);
+            }
             child.wait().unwrap();
         }
     }

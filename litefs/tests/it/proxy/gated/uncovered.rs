@@ -216,7 +216,9 @@ fn a_commit_on_a_replica_waits_for_a_majority_too() {
     let before = lenders_pos();
     site.suspend(rest);
     let commit = begin();
-    wait_for("the commit on the primary", || lenders_pos() != before);
+    wait_for("the commit on both nodes", || {
+        lenders_pos() != before && borrower.pos("a.db") == lenders_pos()
+    });
     assert_is_unconfirmed(borrower);
     assert_eq!(commit.try_recv().ok(), None);
     site.resume(rest);
