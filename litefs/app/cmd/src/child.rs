@@ -17,7 +17,7 @@ use rustix::process::{Pid, PidfdFlags};
 
 use litefs_exec::{ExecError, FORWARDED};
 
-/// Prepares a program. Its `PWD` names this process's directory, which `litefs run` may have changed.
+/// Prepares a program, and corrects its `PWD` if `litefs run` has changed the directory.
 pub(super) fn prepare(program: &OsString, args: &[OsString]) -> Command {
     let mut starting = Command::new(program);
     litefs_exec::prepare_environment(starting.args(args));

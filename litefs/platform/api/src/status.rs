@@ -180,7 +180,7 @@ pub struct ReplicaSeen {
     /// For how long it has followed without a break, in milliseconds. Version 0.6.0 does not tell.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connected_for_ms: Option<u64>,
-    /// Its introduction, if it is no member. That has an address only if the primary has reached it.
+    /// Its introduction, if it is no member. It has an address only if the primary reached that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub introduction: Option<Introduction>,
     /// Why it is ill, if it is.

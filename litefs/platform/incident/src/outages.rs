@@ -201,7 +201,7 @@ fn ended<'a>(
     Some(draft)
 }
 
-/// Returns since when a primary that has stopped was missed. After a sleep, that is the first start.
+/// Returns the time of the primary's stop. If it fell asleep, returns that of the next start.
 fn needed_ms(all: &[Fact], stop: &Fact, opened: &Fact) -> i64 {
     let mut between = (all.iter()).filter(|f| (stop.time_ms..opened.time_ms).contains(&f.time_ms));
     let wake =

@@ -42,7 +42,7 @@ struct Before {
     txid: u64,
     /// It is in `COPIES`, and not in the savepoint.
     has_copy: bool,
-    /// The file has them before its pages come back, if it was private or has been removed.
+    /// Its mode and owner. The undo sets them first, if it was private or has been removed.
     #[serde(rename = "private")]
     rights: Option<Private>,
 }

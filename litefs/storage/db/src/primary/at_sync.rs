@@ -71,7 +71,7 @@ impl AtSync<'_> {
                 self.compare_after_overwrite(&mut inner)?;
             }
         } else if let Some(pending) = inner.pending() {
-            // The commit began under `quorum`. `gated` refuses no write, so the wal-index guards it.
+            // It began under `quorum`. `gated` refuses no write, so the wal-index guards it.
             if !self.0.is_shown(pending) {
                 self.expect_unshown_frames(&mut inner, pending.before);
             }
