@@ -8,7 +8,11 @@ fn sync_below(dir: &Path) {
         if entry.file_type().unwrap().is_dir() {
             sync_below(&entry.path());
         } else {
-            File::open(entry.path()).unwrap().sync_all().unwrap();
+            match File::open(entry.path()) {
+                // The daemon renames its temporary files meanwhile.
+                Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
+                file => file.unwrap().sync_all().unwrap(),
+            }
         }
     }
     File::open(dir).unwrap().sync_all().unwrap();
