@@ -124,6 +124,10 @@ fn sums_of(pages: &BTreeMap<u32, Vec<u8>>) -> PageChecksums {
 impl Writer {
     pub(crate) fn new(dir: &Path, kind: Kind) -> Writer {
         let node = NodeContext::new(dir.join("files"), dir.join("metas"), dir.join("mnt"));
+        Writer::on(node, kind)
+    }
+
+    pub(crate) fn on(node: NodeContext, kind: Kind) -> Writer {
         node.role.view.publish(crate::RoleState::primary(0));
         node.mount
             .passthrough

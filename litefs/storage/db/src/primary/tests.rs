@@ -2,7 +2,10 @@
 //! take place. The captured state never goes back.
 
 use std::fs;
+use std::sync::Arc;
+use std::time::Duration;
 
+use litefs_base::disk::{self, Disk};
 use litefs_sqlite_format::wal::{ByteOrder, WalChecksum};
 use proptest::prelude::*;
 
@@ -266,7 +269,10 @@ fn a_commit_that_began_under_quorum_takes_place_if_its_sync_fails_under_gated() 
 /// Returns a writer with one commit, and a further one that waited and that its program never
 /// showed. litefs sees no later write.
 fn after_an_unshown_commit(dir: &std::path::Path) -> Writer {
-    let mut writer = Writer::new(dir, PLAIN);
+    with_an_unshown_commit(Writer::new(dir, PLAIN))
+}
+
+fn with_an_unshown_commit(mut writer: Writer) -> Writer {
     let mut txn = writer.begin();
     writer.frames(&mut txn, &made(&[(2, 1)]), true).unwrap();
     writer.commit_unshown(&made(&[(3, 2), (4, 2), (5, 2)]));
@@ -304,6 +310,36 @@ fn a_synced_commit_whose_first_frame_is_overwritten_is_taken_back_when_all_progr
     writer.db.programs().index_closed();
     writer.db.primary().capture_wal().unwrap();
     writer.assert_captured();
+}
+
+/// A revocation folds the WAL under `state`, and makes the new one without that lock.
+#[test]
+fn a_capture_in_the_midst_of_a_revocation_does_not_go_by_the_old_wal_index() {
+    #[derive(Debug, Default)]
+    struct Capturing(std::sync::Mutex<std::sync::Weak<Db>>);
+    impl Disk for Capturing {
+        fn set_len(&self, step: disk::Step, file: &fs::File, len: u64) -> std::io::Result<()> {
+            if step == crate::steps::REPLICA_WAL_PREPARE {
+                let db = std::mem::take(&mut *self.0.lock().unwrap())
+                    .upgrade()
+                    .unwrap();
+                (0..2).for_each(|_| db.primary().capture_wal().unwrap());
+            }
+            file.set_len(len)
+        }
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let (files, disk) = (dir.path().join("files"), Arc::<Capturing>::default());
+    let mut node = NodeContext::new(files.clone(), dir.path().join("metas"), files);
+    node.disk = disk.clone();
+    let writer = with_an_unshown_commit(Writer::on(node, PLAIN));
+    let db = Arc::new(writer.db);
+    assert_eq!(AtSync(&db.primary()).log_at_sync().unwrap(), Synced::Commit);
+    let pos = db.pos();
+    *disk.0.lock().unwrap() = Arc::downgrade(&db);
+    db.write_access().revoke_writes(Duration::ZERO).unwrap();
+    assert_eq!(Arc::weak_count(&db), 0, "no new WAL was made");
+    assert_eq!((db.pos(), db.is_in_trouble()), (pos, false));
 }
 
 #[test]

@@ -245,6 +245,9 @@ impl Primary<'_> {
         inner: &mut Writable,
         extent: impl Fn(&WalHeader) -> Option<Extent>,
     ) -> Result<Step, DbError> {
+        if inner.wal.is_retired {
+            return Ok(Step::Done);
+        }
         if inner.wal.file.is_none() {
             if current_len(&self.paths.main) == 0 {
                 // The WAL is left over from a removed database. SQLite reads no WAL without a

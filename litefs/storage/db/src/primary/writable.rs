@@ -16,7 +16,7 @@ use crate::{Content, DbPaths};
 #[derive(Debug, Default)]
 pub(crate) struct Writable {
     content: Content,
-    pub(super) wal: WalCapture,
+    pub(crate) wal: WalCapture,
     pub(super) last_commit: LastCommit,
     pub(super) inspected: Inspected,
     /// Undoes the last commit, if that is oversized and was written before other nodes had it.
@@ -119,6 +119,8 @@ pub(crate) struct WalCapture {
     pub(super) index_change: Option<(WalCursor, u32)>,
     /// Whether the pages of the database file carry checksums, once that was looked up.
     pub(super) has_page_sums: Option<bool>,
+    /// Whether a revocation has captured all frames, and is replacing the WAL and its wal-index.
+    pub(crate) is_retired: bool,
 }
 
 /// How far the last commit of the log has come in the files.

@@ -344,6 +344,9 @@ impl WriteAccess<'_> {
         if !lock_index(&shm).map_err(DbError::io("lock", &self.paths.shm))? {
             return Ok(Try::Blocked(Busy::Lock("WRITE")));
         }
+        // SQLite's locks must outlast `is_retired`, also if the new WAL cannot be made.
+        let keep = |file: &File| (file.try_clone()).map_err(DbError::io("lock", &self.paths.main));
+        let _locks = (keep(&main)?, keep(&shm)?);
         let (page_size, page_count, doubtful) = {
             let mut locked = self.state.lock();
             let inner = locked.writable()?;
@@ -359,14 +362,17 @@ impl WriteAccess<'_> {
                 self.files
                     .fold_into_file(inner, self.primary.damage.is_page_damaged(Pgno::ONE))?;
             }
-            let page_count = self.pages_in_file(inner, !captures);
-            (inner.page_size, page_count, doubtful)
+            let Some(page_size) = inner.page_size else {
+                return Ok(Try::Blocked(Busy::NotReady));
+            };
+            // The old wal-index may lack captured frames, so no capture may go by it meanwhile.
+            inner.wal.is_retired = true;
+            (page_size, self.pages_in_file(inner, !captures), doubtful)
         };
-        let Some(page_size) = page_size else {
-            return Ok(Try::Blocked(Busy::NotReady));
-        };
-        let wal = ReplicaWal::begin_empty(self.files, main, shm, page_size, page_count)?;
+        let wal = ReplicaWal::begin_empty(self.files, main, shm, page_size, page_count);
         let mut locked = self.state.lock();
+        locked.writable()?.wal.is_retired = false;
+        let wal = wal?;
         if !with_wal {
             *self.replica.reader_state.old_file.lock() =
                 Some(OldFile::new(self.files, wal.locked(), None));
