@@ -71,7 +71,8 @@ pub(super) enum Step {
     EndLoan,
     /// Makes the position known.
     Publish,
-    /// Moves aside files whose log is gone. Only the log could tell which pages they lack.
+    /// Moves the files aside if the rest of the log shows no page. Only the log could tell which
+    /// pages they lack.
     MoveFilesAside,
 }
 
@@ -119,8 +120,8 @@ pub(super) fn plan(found: &Found) -> Vec<Step> {
     add(is_healing, Step::EndHealing);
     add(found.is_lent, Step::EndLoan);
     add(true, Step::Publish);
-    let is_log_gone = found.log == LogHealth::DamagedByPowerCut && found.is_log_empty;
-    add(!is_primary && is_log_gone, Step::MoveFilesAside);
+    let is_log_cut = found.log == LogHealth::DamagedByPowerCut;
+    add(!is_primary && is_log_cut, Step::MoveFilesAside);
     steps
 }
 
@@ -184,6 +185,8 @@ mod tests {
                 &[CleanDiverged { keeps_marker: true }, RollBack, replica(true), Publish]),
             (Found { trust: Nothing, log, is_log_empty: true, ..REPLICA },
                 &[clean, replica(false), Publish, MoveFilesAside]),
+            (Found { trust: Nothing, log, ..REPLICA },
+                &[clean, RollBack, replica(false), Publish, MoveFilesAside]),
         ];
         for (found, steps) in table {
             assert_eq!(plan(found), *steps, "{found:?}");
