@@ -84,12 +84,14 @@ impl Db {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
+    use std::path::Path;
     use std::sync::atomic::{AtomicBool, Ordering};
+    use std::sync::{Arc, Weak};
 
     use super::*;
     use crate::{CommitWait, LoggedDb, NodeContext, RoleState, Trust};
     use litefs_base::DbName;
+    use litefs_base::disk::{Disk, Step};
 
     /// A durability that is `quorum`, and becomes `gated` while a commit waits.
     #[derive(Default)]
@@ -120,7 +122,7 @@ mod tests {
     }
 
     /// Returns a database that programs may still write on a node that has lost its role.
-    fn on_a_former_primary(dir: &std::path::Path) -> (Db, Arc<Switching>) {
+    fn on_a_former_primary(dir: &Path) -> (Db, Arc<Switching>) {
         let node = NodeContext::new(dir.join("files"), dir.join("metas"), dir.join("mnt"));
         let (node, wait) = (Arc::new(node), Arc::new(Switching::default()));
         assert!(node.hooks.commit_wait.set(wait.clone()).is_ok());
@@ -133,6 +135,35 @@ mod tests {
         node.role.view.publish(RoleState::replica(0));
         assert!(db.is_writable() && db.commits_wait() && !db.gate().is_on());
         (db, wait)
+    }
+
+    #[test]
+    fn a_database_that_is_opened_while_the_role_ends_has_its_gate_on() {
+        #[derive(Debug)]
+        struct Demoting(Weak<NodeContext>);
+        impl Disk for Demoting {
+            fn read_file(&self, _: Step, path: &Path) -> std::io::Result<Vec<u8>> {
+                if path.ends_with("page-checksums.0") {
+                    let node = self.0.upgrade().unwrap();
+                    node.role.view.publish(RoleState::replica(0));
+                }
+                std::fs::read(path)
+            }
+        }
+        let dir = tempfile::tempdir().unwrap();
+        let node = Arc::new_cyclic(|this| {
+            let [files, metas, mount] = ["files", "metas", "mnt"].map(|it| dir.path().join(it));
+            let mut node = NodeContext::new(files, metas, mount);
+            node.disk = Arc::new(Demoting(this.clone()));
+            node
+        });
+        let is_gated = true.into();
+        assert!((node.hooks.commit_wait.set(Arc::new(Switching { is_gated }))).is_ok());
+        node.role.view.publish(RoleState::primary(0));
+        let (name, meta) = ("a.db".parse().unwrap(), node.dirs.metas.join("a"));
+        let db = Db::open(node.clone(), name, meta, Trust::Running).unwrap();
+        assert!(!node.is_primary() && db.is_writable());
+        assert!(db.gate().is_on());
     }
 
     #[test]

@@ -112,8 +112,10 @@ impl Db {
         let (log, health) = open_log(&files, trust)?;
         let db = Db::new(files, log);
         db.recovery().recover(trust, health)?;
-        // A replica hears from its primary which databases are gated.
-        if db.gate().is_marked() || db.node.is_primary() && db.node.is_gated(&db.name) {
+        // A replica hears from its primary which databases are gated. A node that has lost its role
+        // during this call still captures what its programs have written.
+        let decides = db.node.is_primary() || db.is_writable();
+        if db.gate().is_marked() || decides && db.node.is_gated(&db.name) {
             db.status.switch_gate_on();
         }
         Ok(db)

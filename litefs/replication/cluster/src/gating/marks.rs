@@ -181,6 +181,19 @@ impl Marks {
 
     /// Captures, and returns the mark for those requests that still wait. Blocks.
     fn mark_for(&self, waiting: &mut Vec<oneshot::Sender<Mark>>) -> Mark {
+        let role = || (self.node.role.now().turn(), self.node.takes_writes());
+        loop {
+            let before = role();
+            self.capture_for(waiting);
+            // A new file that was read-only for its capture may have become writable since.
+            if role() == before {
+                return self.node.gates().mark();
+            }
+        }
+    }
+
+    /// Captures until nothing is left out, or no request waits any more.
+    fn capture_for(&self, waiting: &mut Vec<oneshot::Sender<Mark>>) {
         let began = Instant::now();
         let mut until = |is_done: &mut dyn FnMut() -> bool| {
             while !is_done() {
@@ -209,7 +222,6 @@ impl Marks {
         // This forgets the new files that are captured now. It also finds those that are not,
         // because the node has lost its role meanwhile.
         until(&mut || self.watcher.adopt_written(&self.store));
-        self.node.gates().mark()
     }
 }
 
