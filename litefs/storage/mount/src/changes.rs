@@ -206,8 +206,12 @@ impl LiteVolume {
                 captured.map_err(|e| refuse(&db, "capture before removal", &e))?;
             }
             Role::Wal(_) => {
-                let captured = replacing::capture_last_of_wal(&db);
-                captured.map_err(|e| refuse(&db, "capture before wal removal", &e))?;
+                let refused = |e| refuse(&db, "capture before wal removal", &e);
+                if db.primary().has_unshown_commit().map_err(refused)? {
+                    tracing::warn!(db = %db.name(), pos = %db.pos(), "the WAL stays, because other nodes may have its last commit: that commit failed, and takes place");
+                    return Err(Errno::EBUSY);
+                }
+                replacing::capture_last_of_wal(&db).map_err(refused)?;
                 db.programs().wal_loses_name();
             }
             Role::Journal(_) if self.is_own(caller) => self.commit_journal(&db, caller)?,
@@ -218,7 +222,11 @@ impl LiteVolume {
             }
             // litefs is rolling the transaction back, so its commit must fail.
             Role::Journal(_) => return Err(Errno::EACCES),
-            Role::Shm(_) => abandon_mark(&db)?,
+            Role::Shm(_) => {
+                abandon_mark(&db)?;
+                let noted = db.primary().note_last_shown();
+                report(&db, "capture before wal-index removal", noted);
+            }
         }
         Ok(())
     }

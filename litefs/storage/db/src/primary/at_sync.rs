@@ -9,9 +9,10 @@
 //!
 //! INV-HELD-5: such a commit takes place, even if its program gets an error or is killed. Before it
 //! replies, litefs spoils the header of the wal-index. The next transaction then rebuilds the
-//! wal-index from the frames. If the frames are overwritten all the same, the files win: litefs
-//! compares all pages before it captures another frame. The connection that got the error can
-//! overwrite them, if it keeps a statement open (`sqlite3WalUndo` in wal.c).
+//! wal-index from the frames, and the last connection may not remove the WAL (`wal_removal`). If the
+//! frames are overwritten all the same, the files win: litefs compares all pages before it captures
+//! another frame. The connection that got the error can overwrite them, if it keeps a statement open
+//! (`sqlite3WalUndo` in wal.c).
 //!
 //! No write and no other sync of the WAL runs beside a sync, because each takes the inode's lock
 //! (`fuse_fsync` in fs/fuse/file.c). But a checkpoint's sync looks like a commit's, and may find the

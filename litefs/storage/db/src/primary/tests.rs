@@ -312,6 +312,33 @@ fn a_synced_commit_whose_first_frame_is_overwritten_is_taken_back_when_all_progr
     writer.assert_captured();
 }
 
+#[test]
+fn the_last_connection_does_not_undo_a_failed_commit_that_the_log_has() {
+    for (is_failed, is_synced) in [(true, true), (true, false), (false, true)] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut writer = Writer::new(dir.path(), PLAIN);
+        writer.stop_holding();
+        (writer.frames(&mut writer.begin(), &made(&[(2, 2)]), true)).unwrap();
+        if is_failed {
+            writer.commit_unshown(&made(&[(3, 2)]));
+        }
+        // The steps of `sqlite3WalClose`.
+        if is_synced {
+            AtSync(&writer.db.primary()).log_at_sync().unwrap();
+            AtSync(&writer.db.primary()).insist_on_commit().unwrap();
+        }
+        writer.checkpoint(false).unwrap();
+        let primary = writer.db.primary();
+        primary.note_last_shown().unwrap();
+        fs::remove_file(&writer.db.paths().shm).unwrap();
+        writer.db.programs().index_closed();
+        assert_eq!(primary.has_unshown_commit().unwrap(), is_failed);
+        // A script that removes the WAL afterwards does what it would do on one machine.
+        assert!(!primary.has_unshown_commit().unwrap());
+        assert_eq!(primary.capture_last_of_wal().unwrap(), is_failed);
+    }
+}
+
 /// A revocation folds the WAL under `state`, and makes the new one without that lock.
 #[test]
 fn a_capture_in_the_midst_of_a_revocation_does_not_go_by_the_old_wal_index() {
@@ -584,6 +611,32 @@ fn a_restart_does_not_undo_a_commit_in_doubt() {
                 .eq(writer.pages.into_values().flatten())
         );
     }
+}
+
+#[test]
+fn no_program_finds_the_rest_of_a_file_whose_log_kept_only_a_hidden_commit() {
+    let dir = tempfile::tempdir().unwrap();
+    let db = after_an_unshown_commit(dir.path()).db;
+    db.files.mark(crate::Marker::HidesLast).unwrap();
+    let (name, paths) = (db.name().clone(), db.paths().clone());
+    drop(db);
+    // The power cut has taken the files, and the disk has damaged the second record.
+    fs::write(&paths.main, vec![0; PAGE_LEN * 2]).unwrap();
+    fs::remove_file(&paths.wal).unwrap();
+    for slot in ["page-checksums.0", "page-checksums.1"] {
+        let _ = fs::remove_file(paths.meta.join(slot));
+    }
+    let segment = paths.meta.join("log/0000000000000001.seg");
+    let mut bytes = fs::read(&segment).unwrap();
+    let mut records = (0..bytes.len()).filter(|at| bytes[*at..].starts_with(b"LTX1"));
+    let second = records.nth(1).unwrap();
+    bytes[second] ^= 1;
+    fs::write(segment, bytes).unwrap();
+    let [files, metas, mount] = ["files", "metas", "mnt"].map(|it| dir.path().join(it));
+    let replica = Arc::new(NodeContext::new(files, metas, mount));
+    let db = Db::open(replica, name, paths.meta.clone(), Trust::Nothing).unwrap();
+    assert_eq!(db.status().published().page_count, 0);
+    assert!(!paths.main.exists());
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::ops::{Deref, DerefMut};
 
-use litefs_ltx::Pos;
+use litefs_ltx::{Checksum, Pos};
 
 use super::forwarded::ForwardedCommit;
 use super::inspected::Inspected;
@@ -119,6 +119,8 @@ pub(crate) struct WalCapture {
     pub(super) index_change: Option<(WalCursor, u32)>,
     /// Whether the pages of the database file carry checksums, once that was looked up.
     pub(super) has_page_sums: Option<bool>,
+    /// The last state that a removed wal-index has shown, until the WAL's removal.
+    pub(super) last_shown: Option<Checksum>,
     /// Whether a revocation has captured all frames, and is replacing the WAL and its wal-index.
     pub(crate) is_retired: bool,
 }
