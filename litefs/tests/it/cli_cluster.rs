@@ -268,8 +268,11 @@ fn a_removed_node_follows_without_a_vote_until_it_is_added() {
     assert_eq!(role_of(&status(&cluster.nodes[next]), removed), "follower");
 
     let url = format!("http://127.0.0.1:{}", cluster.nodes[removed].port);
-    let said = succeeds(&cluster.nodes[primary], &["cluster", "add", &url]);
-    assert_eq!(said, format!("{name} ({url}) is a voter\n"));
+    let add = || succeeds(&cluster.nodes[primary], &["cluster", "add", &url]);
+    assert_eq!(add(), format!("{name} ({url}) is a voter\n"));
+    // The primary then meets the same situation a second time.
+    succeeds(&cluster.nodes[next], &["cluster", "remove", &name]);
+    assert_eq!(add(), format!("{name} ({url}) is a voter\n"));
     succeeds(&cluster.nodes[removed], &["promote"]);
     cluster.assert_same("a.db");
 

@@ -212,6 +212,12 @@ impl Voters {
             let reseated = self.reseat(&view, &newcomers, &selection).await;
             review.again_at = Some(Instant::now() + AGAIN);
             reseated?;
+            if selection.voters.iter().ne(view.voters.keys())
+                || selection.standbys.iter().ne(view.learners.keys())
+            {
+                // The same situation may come back, and then needs this change again.
+                review.situation = None;
+            }
             let is_known =
                 |node: &Node| !matches!(node.fitness, Fitness::Doubtful | Fitness::Reverted);
             // A node that is absent only by its word may be back before it falls silent.
