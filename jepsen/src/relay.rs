@@ -16,9 +16,15 @@ use std::time::{Duration, Instant};
 
 use litefs_wan::Namespace;
 use litefs_wiretap::Wiretap;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 /// Chunks that wait on a link: 16 KiB each.
 const WAITING: usize = 1024;
+/// How often an idle relay looks whether the run is over.
+const LOOK: Timespec = Timespec {
+    tv_sec: 0,
+    tv_nsec: 100_000_000,
+};
 
 /// How late links are, by node.
 #[derive(Debug)]
@@ -87,12 +93,16 @@ pub(crate) fn start(
         let _ = send.send(is_bound);
         let Ok(listener) = listener else { return };
         let _ = listener.set_nonblocking(true);
+        let mut known = None;
         while !is_over.load(Ordering::Acquire) {
+            let _ = poll(&mut [PollFd::new(&listener, PollFlags::IN)], Some(&LOOK));
             let Ok((stream, peer)) = listener.accept() else {
-                std::thread::sleep(Duration::from_millis(2));
                 continue;
             };
-            let (delays, secret_file) = (delays.clone(), secret_file.clone());
+            let Ok(wiretap) = wiretap_of(&secret_file, &mut known) else {
+                continue;
+            };
+            let delays = delays.clone();
             // The addresses of nodes end with their number, from one.
             let peer = match peer.ip() {
                 IpAddr::V4(ip) => usize::from(ip.octets()[3]).wrapping_sub(1),
@@ -100,20 +110,30 @@ pub(crate) fn start(
             };
             // In the same network: a thread is where the one was that made it.
             std::thread::spawn(move || {
-                let _ = pass_on(stream, (daemon, &secret_file), [peer, node], &delays);
+                let _ = pass_on(stream, (daemon, &wiretap), [peer, node], &delays);
             });
         }
     });
     receive.recv().map_err(io::Error::other)?
 }
 
+/// Makes new certificates only for new secrets. On a busy machine, one for each connection makes
+/// requests time out, and each of those opens a further connection.
+fn wiretap_of(file: &Path, known: &mut Option<(String, Arc<Wiretap>)>) -> io::Result<Arc<Wiretap>> {
+    let secrets = std::fs::read_to_string(file)?;
+    if let Some((_, wiretap)) = known.as_ref().filter(|(text, _)| *text == secrets) {
+        return Ok(wiretap.clone());
+    }
+    let wiretap = Arc::new(Wiretap::new(&secrets)?);
+    Ok(known.insert((secrets, wiretap)).1.clone())
+}
+
 fn pass_on(
     peer: TcpStream,
-    (port, secret_file): (u16, &Path),
+    (port, wiretap): (u16, &Wiretap),
     [from, to]: [usize; 2],
     delays: &Arc<Delays>,
 ) -> io::Result<()> {
-    let wiretap = Wiretap::new(&std::fs::read_to_string(secret_file)?)?;
     let daemon = wiretap.connect(TcpStream::connect(("127.0.0.1", port))?)?;
     let mut peer = wiretap.accept(peer)?;
     let mut first = [0; 12];
