@@ -181,12 +181,11 @@ impl Marks {
 
     /// Captures, and returns the mark for those requests that still wait. Blocks.
     fn mark_for(&self, waiting: &mut Vec<oneshot::Sender<Mark>>) -> Mark {
-        let role = || (self.node.role.now().turn(), self.node.takes_writes());
         loop {
-            let before = role();
+            let role = self.node.role.now();
             self.capture_for(waiting);
             // A new file that was read-only for its capture may have become writable since.
-            if role() == before {
+            if self.node.role.now() == role {
                 return self.node.gates().mark();
             }
         }
