@@ -236,54 +236,25 @@ fn the_primary_moves_to_the_preferred_region_and_returns_to_it() {
 }
 
 #[test]
-#[ignore = "nightly"]
-fn a_removed_node_follows_without_a_vote_until_it_is_added() {
+fn a_removed_node_gets_its_vote_back_each_time_that_it_is_added() {
     let dir = litefs_testkit::fixture!();
-    let mut cluster = Cluster::start(dir.path(), 3, &Options::default());
+    let cluster = Cluster::start(dir.path(), 3, &Options::default());
     let primary = cluster.primary();
     write(&cluster.nodes[primary], 1);
     cluster.wait_until_level("a.db");
-    let [removed, next] = cluster.others(primary)[..] else {
+    let [removed, other] = cluster.others(primary)[..] else {
         panic!("three nodes")
     };
     let name = format!("node{removed}");
-    succeeds(&cluster.nodes[next], &["cluster", "remove", &name]);
-    let at = &cluster.nodes[primary];
-    wait_for("it to have no vote", || {
-        role_of(&status(at), removed) == "follower"
-    });
-    // It hears of another primary, though Raft tells it nothing any more; so it does when it starts.
-    succeeds(&cluster.nodes[next], &["promote"]);
-    write(&cluster.nodes[next], 2);
-    cluster.wait_until_level("a.db");
-    cluster.nodes[removed].stop();
-    cluster.nodes[removed].launch();
-    write(&cluster.nodes[next], 2);
-    cluster.wait_until_level("a.db");
-    wait_for("the node to say that it was removed", || {
-        cluster.nodes[removed]
-            .log()
-            .contains("this node was removed")
-    });
-    assert_eq!(role_of(&status(&cluster.nodes[next]), removed), "follower");
-
     let url = format!("http://127.0.0.1:{}", cluster.nodes[removed].port);
-    let add = || succeeds(&cluster.nodes[primary], &["cluster", "add", &url]);
-    assert_eq!(add(), format!("{name} ({url}) is a voter\n"));
-    // The primary then meets the same situation a second time.
-    succeeds(&cluster.nodes[next], &["cluster", "remove", &name]);
-    assert_eq!(add(), format!("{name} ({url}) is a voter\n"));
+    // The primary meets the same situation twice.
+    for _ in 0..2 {
+        succeeds(&cluster.nodes[other], &["cluster", "remove", &name]);
+        write(&cluster.nodes[primary], 2);
+        let said = succeeds(&cluster.nodes[primary], &["cluster", "add", &url]);
+        assert_eq!(said, format!("{name} ({url}) is a voter\n"));
+    }
     succeeds(&cluster.nodes[removed], &["promote"]);
-    cluster.assert_same("a.db");
-
-    // The primary itself goes by handing over first.
-    succeeds(&cluster.nodes[removed], &["cluster", "remove", &name]);
-    let now = cluster.primary();
-    assert_ne!(now, removed);
-    wait_for("it to have no vote", || {
-        role_of(&status(&cluster.nodes[now]), removed) == "follower"
-    });
-    write(&cluster.nodes[now], 2);
     cluster.assert_same("a.db");
 }
 

@@ -76,7 +76,9 @@ fn a_mark_covers_files_that_were_just_copied_renamed_or_emptied() {
     let dir = litefs_testkit::fixture!();
     let (wal, journal) = (template(dir.path(), "wal"), template(dir.path(), "delete"));
     for (name, fuse_keys) in [("default", ""), ("cached", ", passthrough: \"off\"")] {
-        let world = Gated::start(&dir.path().join(name), 3, fuse_keys, "");
+        // Among replicated files, a copy is one of them until SQLite opens it.
+        let keys = "files: {paths: [uploads]}\n";
+        let world = Gated::start(&dir.path().join(name), 3, fuse_keys, keys);
         let primary = world.cluster.primary();
         let (others, node) = (world.cluster.others(primary), &world.cluster.nodes[primary]);
         let copy = |from, to: &str| _ = fs::copy(from, node.path(to)).unwrap();
