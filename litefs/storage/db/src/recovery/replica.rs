@@ -52,7 +52,11 @@ impl Recovery<'_> {
         let view = View::open(self.paths, false)?;
         let Some(view) = view else {
             if inner.page_count == 0 {
-                return Ok(());
+                return match inner.hidden {
+                    // The log has kept only the first commit, and the file was never synced.
+                    Some(_) => self.files.move_files_aside(),
+                    None => Ok(()),
+                };
             }
             if let Some((sums, _)) = self.damage.is_as_logged(inner, |_| {})? {
                 inner.checksums = sums;
