@@ -32,7 +32,7 @@ int main(int argc, char **argv) {
 }
 "#;
 
-fn kill_a_writer(dir: &Path, database: &Path) {
+pub(crate) fn kill_a_writer(dir: &Path, database: &Path) {
     let program = dir.join("writer");
     if !program.exists() {
         std::fs::write(dir.join("writer.c"), WRITER).unwrap();

@@ -12,13 +12,22 @@ use super::uncovered::{self, Hold};
 use super::{BY_SQLITE, LiteVolume, commits, keeping, refuse, replacing, report};
 use crate::watcher::may_become_database;
 use litefs_base::chain;
-use litefs_db::{Db, DbError};
+use litefs_db::{AtSync, Db, DbError};
 
 /// Length to which SQLite cuts a wal-index that it is the first to open.
 const FRESH_SHM_LEN: u64 = 3;
 
 fn abandon_mark(db: &Db) -> Result<(), Errno> {
     (db.programs().quiet.abandon()).map_err(|e| refuse(db, "erase the quiet mark", &e))
+}
+
+/// Logs the refusal of a request that would undo a logged commit (INV-HELD-5).
+fn keep_failed_commit(db: &Db, what: &str, errno: Errno) -> Errno {
+    tracing::warn!(
+        db = %db.name(), pos = %db.pos(),
+        "refused {what}: a commit that had failed takes place, because other nodes may have shown it"
+    );
+    errno
 }
 
 impl LiteVolume {
@@ -174,6 +183,9 @@ impl LiteVolume {
                     _ => (primary.capture_synced()).and_then(|()| primary.capture_at_checkpoint()),
                 };
                 captured.map_err(|e| refuse(&db, "capture before checkpoint", &e))?;
+                if size > 0 && AtSync(&primary).would_drop_commit(caller.pid) {
+                    return Err(keep_failed_commit(&db, "a checkpoint", Errno::EIO));
+                }
             }
             Role::Wal(_) => {
                 let captured = match size {
@@ -208,8 +220,11 @@ impl LiteVolume {
             Role::Wal(_) => {
                 let refused = |e| refuse(&db, "capture before wal removal", &e);
                 if db.primary().has_unshown_commit().map_err(refused)? {
-                    tracing::warn!(db = %db.name(), pos = %db.pos(), "the WAL stays, because other nodes may have its last commit: that commit failed, and takes place");
-                    return Err(Errno::EBUSY);
+                    return Err(keep_failed_commit(
+                        &db,
+                        "the removal of the WAL",
+                        Errno::EBUSY,
+                    ));
                 }
                 replacing::capture_last_of_wal(&db).map_err(refused)?;
                 db.programs().wal_loses_name();

@@ -71,6 +71,7 @@ impl<'a> Hold<'a> {
         let synced =
             (AtSync(&db.primary()).log_at_sync()).map_err(|e| refuse(db, "hold a commit", &e))?;
         if synced == Synced::Commit {
+            AtSync(&db.primary()).note_syncer(self.caller.pid);
             HELD.set(Some(db.clone()));
         }
         let may_go_on =

@@ -9,16 +9,17 @@
 //!
 //! INV-HELD-5: such a commit takes place, even if its program gets an error or is killed. Before it
 //! replies, litefs spoils the header of the wal-index. The next transaction then rebuilds the
-//! wal-index from the frames, and the last connection may not remove the WAL (`wal_removal`). If the
-//! frames are overwritten all the same, the files win: litefs compares all pages before it captures
-//! another frame. The connection that got the error can overwrite them, if it keeps a statement open
-//! (`sqlite3WalUndo` in wal.c).
+//! wal-index from the frames. A checkpoint that would drop the commit fails, and so does the last
+//! connection's removal of the WAL (`wal_removal`). If the frames are overwritten all the same, the
+//! files win: litefs compares all pages before it captures another frame. The connection that got
+//! the error can overwrite them, if it keeps a statement open (`sqlite3WalUndo` in wal.c).
 //!
 //! No write and no other sync of the WAL runs beside a sync, because each takes the inode's lock
 //! (`fuse_fsync` in fs/fuse/file.c). But a checkpoint's sync looks like a commit's, and may find the
 //! frames of another writer. So each later capture checks that the commit is still as it was logged.
 
 use std::fs::File;
+use std::time::Instant;
 
 use litefs_ltx::{Pos, page_checksum};
 use litefs_sqlite_format::wal::{
@@ -28,7 +29,7 @@ use litefs_sqlite_format::wal_index::{self, HEADER_LEN, SUMMED_HEADER_LEN};
 
 use super::frames::UNSIGNED;
 use super::pending::{Guard, PendingCommit};
-use super::wal::Extent;
+use super::wal::{Extent, HEADER_PACE, HEADER_PATIENCE};
 use super::writable::LastCommit;
 use crate::files::view::cursor_of;
 use crate::log::WalCursor;
@@ -90,6 +91,35 @@ impl AtSync<'_> {
                 false => Synced::Nothing,
             },
         )
+    }
+
+    /// Notes the thread whose sync has found [`Synced::Commit`].
+    pub fn note_syncer(&self, thread: u32) {
+        if let Some(mut inner) = self.0.lock_if_writable() {
+            inner.wal.last_syncer = thread;
+        }
+    }
+
+    /// Returns whether a thread's checkpoint must fail at its truncation of the database file.
+    ///
+    /// Its own sync has logged the frames of a commit that failed. It had read the wal-index before,
+    /// so it would go on to reset the WAL without them (`walCheckpoint` in wal.c). A writer that
+    /// still runs shows its commit at once. A thread of another PID namespace has the number 0.
+    #[must_use]
+    pub fn would_drop_commit(&self, thread: u32) -> bool {
+        let is_unshown = || {
+            (self.0.lock_if_writable())
+                .is_some_and(|inner| inner.wal.last_syncer == thread && self.awaits_index(&inner))
+        };
+        let began = Instant::now();
+        while thread != 0 && is_unshown() {
+            if began.elapsed() >= HEADER_PATIENCE {
+                return true;
+            }
+            #[expect(clippy::disallowed_methods, reason = "polls the wal-index")]
+            std::thread::sleep(HEADER_PACE.max(began.elapsed() / 8));
+        }
+        false
     }
 
     /// Returns the last commit that SQLite would find if it rebuilt the wal-index.

@@ -318,6 +318,7 @@ fn the_last_connection_does_not_undo_a_failed_commit_that_the_log_has() {
         let dir = tempfile::tempdir().unwrap();
         let mut writer = Writer::new(dir.path(), PLAIN);
         writer.stop_holding();
+        writer.db.status().switch_gate_on();
         (writer.frames(&mut writer.begin(), &made(&[(2, 2)]), true)).unwrap();
         if is_failed {
             writer.commit_unshown(&made(&[(3, 2)]));
@@ -615,28 +616,33 @@ fn a_restart_does_not_undo_a_commit_in_doubt() {
 
 #[test]
 fn no_program_finds_the_rest_of_a_file_whose_log_kept_only_a_hidden_commit() {
-    let dir = tempfile::tempdir().unwrap();
-    let db = after_an_unshown_commit(dir.path()).db;
-    db.files.mark(crate::Marker::HidesLast).unwrap();
-    let (name, paths) = (db.name().clone(), db.paths().clone());
-    drop(db);
-    // The power cut has taken the files, and the disk has damaged the second record.
-    fs::write(&paths.main, vec![0; PAGE_LEN * 2]).unwrap();
-    fs::remove_file(&paths.wal).unwrap();
-    for slot in ["page-checksums.0", "page-checksums.1"] {
-        let _ = fs::remove_file(paths.meta.join(slot));
+    for is_damaged in [true, false] {
+        let dir = tempfile::tempdir().unwrap();
+        let db = after_an_unshown_commit(dir.path()).db;
+        db.files.mark(crate::Marker::HidesLast).unwrap();
+        let (name, paths) = (db.name().clone(), db.paths().clone());
+        drop(db);
+        // The power cut has taken the files, and the second record is damaged or torn.
+        fs::write(&paths.main, vec![0; PAGE_LEN * 2]).unwrap();
+        fs::remove_file(&paths.wal).unwrap();
+        for slot in ["page-checksums.0", "page-checksums.1"] {
+            let _ = fs::remove_file(paths.meta.join(slot));
+        }
+        let segment = paths.meta.join("log/0000000000000001.seg");
+        let mut bytes = fs::read(&segment).unwrap();
+        let mut records = (0..bytes.len()).filter(|at| bytes[*at..].starts_with(b"LTX1"));
+        let second = records.nth(1).unwrap();
+        match is_damaged {
+            true => bytes[second] ^= 1,
+            false => bytes.truncate(second),
+        }
+        fs::write(segment, bytes).unwrap();
+        let [files, metas, mount] = ["files", "metas", "mnt"].map(|it| dir.path().join(it));
+        let replica = Arc::new(NodeContext::new(files, metas, mount));
+        let db = Db::open(replica, name, paths.meta.clone(), Trust::Nothing).unwrap();
+        assert_eq!(db.status().published().page_count, 0);
+        assert!(!paths.main.exists());
     }
-    let segment = paths.meta.join("log/0000000000000001.seg");
-    let mut bytes = fs::read(&segment).unwrap();
-    let mut records = (0..bytes.len()).filter(|at| bytes[*at..].starts_with(b"LTX1"));
-    let second = records.nth(1).unwrap();
-    bytes[second] ^= 1;
-    fs::write(segment, bytes).unwrap();
-    let [files, metas, mount] = ["files", "metas", "mnt"].map(|it| dir.path().join(it));
-    let replica = Arc::new(NodeContext::new(files, metas, mount));
-    let db = Db::open(replica, name, paths.meta.clone(), Trust::Nothing).unwrap();
-    assert_eq!(db.status().published().page_count, 0);
-    assert!(!paths.main.exists());
 }
 
 #[test]

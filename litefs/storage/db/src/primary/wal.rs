@@ -42,8 +42,8 @@ const FIRST_READ_LEN: usize = 64 << 10;
 const FEW_FRAMES: u32 = 16;
 /// How long a writer may take between the two copies of the wal-index header, if it is preempted
 /// there. A header that stays invalid is a dead writer's, and the next program repairs it.
-const HEADER_PATIENCE: Duration = Duration::from_secs(2);
-const HEADER_PACE: Duration = Duration::from_micros(200);
+pub(super) const HEADER_PATIENCE: Duration = Duration::from_secs(2);
+pub(super) const HEADER_PACE: Duration = Duration::from_micros(200);
 
 /// The result of one pass over the WAL.
 #[derive(Debug, PartialEq, Eq)]

@@ -11,11 +11,14 @@ use litefs_base::disk::OpenMode;
 use litefs_base::files::current_len;
 
 impl Primary<'_> {
-    /// Notes what programs have seen, before their wal-index is removed.
+    /// Notes what programs have seen of a gated database, before their wal-index is removed.
     ///
     /// # Errors
     /// The disk or the log fails.
     pub fn note_last_shown(&self) -> Result<(), DbError> {
+        if !self.status.gate.is_on() {
+            return Ok(());
+        }
         let is_known =
             |inner: &Writable| inner.in_doubt().is_none() && self.programs.trusts_index();
         let Some(mut inner) = self.lock_if_writable().filter(|inner| is_known(inner)) else {
@@ -31,9 +34,9 @@ impl Primary<'_> {
     /// Returns whether the WAL must stay, for a commit that no wal-index has shown (INV-HELD-5).
     ///
     /// A commit that failed leaves its frames. The last connection does not checkpoint them, and
-    /// removes the wal-index and then the WAL (`sqlite3WalClose` in wal.c). litefs logs them at that
-    /// checkpoint's sync, or once there is no wal-index, and other nodes show them. SQLite ignores
-    /// an error of the removal, and the next connection finds the commit.
+    /// removes the wal-index and then the WAL (`sqlite3WalClose` in wal.c). Without a wal-index
+    /// litefs logs them, and other nodes show them. SQLite ignores an error of the removal, and the
+    /// next connection finds the commit.
     ///
     /// # Errors
     /// The disk or the log fails.
@@ -99,7 +102,7 @@ impl Primary<'_> {
     /// Leaves the last commit in doubt if other nodes have it, the wal-index never showed it, and
     /// the database file has all commits before it (INV-HELD-2). Returns whether it is in doubt.
     ///
-    /// A commit that was logged at a sync never is: the files win, once the WAL is gone.
+    /// A commit that was logged at a sync never is: the files win, if a script removes the WAL.
     fn doubt_abandoned_commit(&self) -> Result<bool, DbError> {
         let Some(mut inner) = self.state.lock().into_role() else {
             return Ok(false);

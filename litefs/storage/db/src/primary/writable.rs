@@ -96,7 +96,7 @@ impl Writable {
     /// Closes the WAL of the programs: another file may have its name now.
     pub(crate) fn forget_wal(&mut self) {
         (self.wal.file, self.wal.has_page_sums) = (None, None);
-        self.wal.index = None;
+        (self.wal.index, self.wal.last_shown) = (None, None);
     }
 
     /// Forgets the change counter of the wal-index, which no longer counts from the cursor.
@@ -121,6 +121,8 @@ pub(crate) struct WalCapture {
     pub(super) has_page_sums: Option<bool>,
     /// The last state that a removed wal-index has shown, until the WAL's removal.
     pub(super) last_shown: Option<Checksum>,
+    /// The thread whose sync last found a commit that the wal-index did not show.
+    pub(super) last_syncer: u32,
     /// Whether a revocation has captured all frames, and is replacing the WAL and its wal-index.
     pub(crate) is_retired: bool,
 }

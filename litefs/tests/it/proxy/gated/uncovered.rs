@@ -124,6 +124,32 @@ fn the_commit_of_a_program_that_is_killed_in_its_wait_takes_place_on_all_nodes()
 }
 
 #[test]
+fn no_checkpoint_and_no_close_takes_back_a_failed_commit_that_other_nodes_have() {
+    for fuse_keys in FUSE_PATHS {
+        let dir = litefs_testkit::fixture!();
+        let site = Gated::start(dir.path(), 2, fuse_keys, "write-forwarding: off\n");
+        let primary = site.cluster.primary();
+        let [node, other] = [primary, 1 - primary].map(|it| &site.cluster.nodes[it]);
+        let mut expected = "old".to_owned();
+        // A close that does not sync meets the refusal at the removal of the WAL.
+        for next in ["wal_checkpoint(truncate)", "synchronous", "synchronous=off"] {
+            let db = node.open("a.db");
+            db.execute_batch(INSERT).unwrap();
+            crate::killed_writers::kill_a_writer(dir.path(), &node.path("a.db"));
+            let ran = db.execute_batch(&format!("PRAGMA {next}"));
+            assert_eq!(ran.is_err(), next.starts_with("wal"), "{next}{fuse_keys}");
+            drop(db);
+            expected += ",claim,killed";
+            assert_eq!(rows(node), expected, "{next}{fuse_keys}");
+            assert_eq!(site.wait(primary, "timeout=10s"), 200);
+            site.cluster.wait_until_level("a.db");
+            assert_eq!(rows(other), expected, "{next}{fuse_keys}");
+        }
+        assert!(!node.meta("a.db").join("lost").exists(), "{}", node.log());
+    }
+}
+
+#[test]
 fn a_commit_fails_once_its_node_has_lost_the_role() {
     for (fuse_keys, pragmas) in [
         (FUSE_PATHS[0], FULL),
