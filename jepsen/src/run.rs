@@ -172,6 +172,9 @@ impl Plan {
         if !self.asked.regions.is_empty() && litefs_wan::cannot_run().is_some() {
             return Some("regions need /dev/net/tun, and CUBIC in the kernel".into());
         }
+        if self.fault.contains("copies") && self.workload.names().is_empty() {
+            return Some("copies needs a workload with rows".into());
+        }
         if self.workload.is_site() && !self.suits_site() {
             return Some(format!(
                 "site runs litefs.yml as `init` writes it: with --durability gated, and without \

@@ -219,7 +219,10 @@ impl LiteVolume {
             }
             Role::Wal(_) => {
                 let refused = |e| refuse(&db, "capture before wal removal", &e);
-                if db.primary().has_unshown_commit().map_err(refused)? {
+                if AtSync(&db.primary())
+                    .has_unshown_commit()
+                    .map_err(refused)?
+                {
                     return Err(keep_failed_commit(
                         &db,
                         "the removal of the WAL",
@@ -239,7 +242,7 @@ impl LiteVolume {
             Role::Journal(_) => return Err(Errno::EACCES),
             Role::Shm(_) => {
                 abandon_mark(&db)?;
-                let noted = db.primary().note_last_shown();
+                let noted = AtSync(&db.primary()).note_last_shown();
                 report(&db, "capture before wal-index removal", noted);
             }
         }

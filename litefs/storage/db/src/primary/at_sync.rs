@@ -10,7 +10,7 @@
 //! INV-HELD-5: such a commit takes place, even if its program gets an error or is killed. Before it
 //! replies, litefs spoils the header of the wal-index. The next transaction then rebuilds the
 //! wal-index from the frames. A checkpoint that would drop the commit fails, and so does the last
-//! connection's removal of the WAL (`wal_removal`). If the frames are overwritten all the same, the
+//! connection's removal of the WAL. If the frames are overwritten all the same, the
 //! files win: litefs compares all pages before it captures another frame. The connection that got
 //! the error can overwrite them, if it keeps a statement open (`sqlite3WalUndo` in wal.c).
 //!
@@ -49,7 +49,7 @@ pub enum Synced {
     Private,
 }
 
-/// Handles the commits that are logged at a sync.
+/// Handles the commits that are logged before a wal-index shows them, with no refusal to guard them.
 pub struct AtSync<'a>(pub &'a Primary<'a>);
 
 impl AtSync<'_> {
@@ -120,6 +120,55 @@ impl AtSync<'_> {
             std::thread::sleep(HEADER_PACE.max(began.elapsed() / 8));
         }
         false
+    }
+
+    /// Notes what programs have seen of a gated database, before their wal-index is removed.
+    ///
+    /// # Errors
+    /// The disk or the log fails.
+    pub fn note_last_shown(&self) -> Result<(), DbError> {
+        if !self.0.status.gate.is_on() {
+            return Ok(());
+        }
+        let is_known =
+            |inner: &Writable| inner.in_doubt().is_none() && self.0.programs.trusts_index();
+        let Some(mut inner) = self.0.lock_if_writable().filter(|inner| is_known(inner)) else {
+            return Ok(());
+        };
+        self.0.capture_wal_locked(&mut inner)?;
+        let unshown = inner.pending().filter(|it| !self.0.is_shown(*it));
+        let shown = unshown.map_or(inner.pos, |it| it.before);
+        inner.wal.last_shown = Some(shown.post_apply_checksum);
+        Ok(())
+    }
+
+    /// Returns whether the WAL must stay, for a commit that no wal-index has shown (INV-HELD-5).
+    ///
+    /// A commit that failed leaves its frames. The last connection does not checkpoint them, and
+    /// removes the wal-index and then the WAL (`sqlite3WalClose` in wal.c). Without a wal-index
+    /// litefs logs them, and other nodes show them. SQLite ignores an error of the removal, and the
+    /// next connection finds the commit.
+    ///
+    /// # Errors
+    /// The disk or the log fails.
+    pub fn has_unshown_commit(&self) -> Result<bool, DbError> {
+        let Some(mut inner) = self.0.lock_if_writable() else {
+            return Ok(false);
+        };
+        let shown = inner.wal.last_shown.take();
+        // Such a commit falls into doubt instead (INV-HELD-2).
+        let is_guarded = inner.pending().is_some_and(|it| it.guard == Guard::Writes);
+        let Some(shown) = shown.filter(|_| !is_guarded && inner.in_doubt().is_none()) else {
+            return Ok(false);
+        };
+        self.0.capture_wal_locked(&mut inner)?;
+        if inner.pos.post_apply_checksum == shown || inner.trouble.is_some() {
+            return Ok(false);
+        }
+        let Some(file) = View::open(self.0.paths, false)? else {
+            return Ok(false);
+        };
+        Ok(file.checksums()?.total() == shown)
     }
 
     /// Returns the last commit that SQLite would find if it rebuilt the wal-index.

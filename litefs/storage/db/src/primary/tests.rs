@@ -330,12 +330,12 @@ fn the_last_connection_does_not_undo_a_failed_commit_that_the_log_has() {
         }
         writer.checkpoint(false).unwrap();
         let primary = writer.db.primary();
-        primary.note_last_shown().unwrap();
+        AtSync(&primary).note_last_shown().unwrap();
         fs::remove_file(&writer.db.paths().shm).unwrap();
         writer.db.programs().index_closed();
-        assert_eq!(primary.has_unshown_commit().unwrap(), is_failed);
+        assert_eq!(AtSync(&primary).has_unshown_commit().unwrap(), is_failed);
         // A script that removes the WAL afterwards does what it would do on one machine.
-        assert!(!primary.has_unshown_commit().unwrap());
+        assert!(!AtSync(&primary).has_unshown_commit().unwrap());
         assert_eq!(primary.capture_last_of_wal().unwrap(), is_failed);
     }
 }

@@ -11,55 +11,6 @@ use litefs_base::disk::OpenMode;
 use litefs_base::files::current_len;
 
 impl Primary<'_> {
-    /// Notes what programs have seen of a gated database, before their wal-index is removed.
-    ///
-    /// # Errors
-    /// The disk or the log fails.
-    pub fn note_last_shown(&self) -> Result<(), DbError> {
-        if !self.status.gate.is_on() {
-            return Ok(());
-        }
-        let is_known =
-            |inner: &Writable| inner.in_doubt().is_none() && self.programs.trusts_index();
-        let Some(mut inner) = self.lock_if_writable().filter(|inner| is_known(inner)) else {
-            return Ok(());
-        };
-        self.capture_wal_locked(&mut inner)?;
-        let unshown = inner.pending().filter(|it| !self.is_shown(*it));
-        let shown = unshown.map_or(inner.pos, |it| it.before);
-        inner.wal.last_shown = Some(shown.post_apply_checksum);
-        Ok(())
-    }
-
-    /// Returns whether the WAL must stay, for a commit that no wal-index has shown (INV-HELD-5).
-    ///
-    /// A commit that failed leaves its frames. The last connection does not checkpoint them, and
-    /// removes the wal-index and then the WAL (`sqlite3WalClose` in wal.c). Without a wal-index
-    /// litefs logs them, and other nodes show them. SQLite ignores an error of the removal, and the
-    /// next connection finds the commit.
-    ///
-    /// # Errors
-    /// The disk or the log fails.
-    pub fn has_unshown_commit(&self) -> Result<bool, DbError> {
-        let Some(mut inner) = self.lock_if_writable() else {
-            return Ok(false);
-        };
-        let shown = inner.wal.last_shown.take();
-        // Such a commit falls into doubt instead (INV-HELD-2).
-        let is_guarded = inner.pending().is_some_and(|it| it.guard == Guard::Writes);
-        let Some(shown) = shown.filter(|_| !is_guarded && inner.in_doubt().is_none()) else {
-            return Ok(false);
-        };
-        self.capture_wal_locked(&mut inner)?;
-        if inner.pos.post_apply_checksum == shown || inner.trouble.is_some() {
-            return Ok(false);
-        }
-        let Some(file) = View::open(self.paths, false)? else {
-            return Ok(false);
-        };
-        Ok(file.checksums()?.total() == shown)
-    }
-
     /// Captures the WAL durably, before it is removed or emptied.
     ///
     /// SQLite checkpoints first, so the database file normally has the captured state. Otherwise
