@@ -117,8 +117,7 @@ pub(crate) fn start(
     receive.recv().map_err(io::Error::other)?
 }
 
-/// Makes new certificates only for new secrets. On a busy machine, one for each connection makes
-/// requests time out, and each of those opens a further connection.
+/// Makes new certificates only for new secrets, because they cost processor time.
 fn wiretap_of(file: &Path, known: &mut Option<(String, Arc<Wiretap>)>) -> io::Result<Arc<Wiretap>> {
     let secrets = std::fs::read_to_string(file)?;
     if let Some((_, wiretap)) = known.as_ref().filter(|(text, _)| *text == secrets) {

@@ -104,7 +104,8 @@ impl AtSync<'_> {
     ///
     /// Its own sync has logged the frames of a commit that failed. It had read the wal-index before,
     /// so it would go on to reset the WAL without them (`walCheckpoint` in wal.c). A writer that
-    /// still runs shows its commit at once. A thread of another PID namespace has the number 0.
+    /// has not shown its commit within `HEADER_PATIENCE` counts as ended. Threads of other PID
+    /// namespaces all have the number 0, so their checkpoints never fail.
     #[must_use]
     pub fn would_drop_commit(&self, thread: u32) -> bool {
         let is_unshown = || {
