@@ -60,7 +60,7 @@ pub(crate) struct Shared<V: Volume> {
     cache: Option<Arc<Cache>>,
     is_root: bool,
     umask: u32,
-    /// How many more session threads may wait for other nodes.
+    /// How many more session threads may wait for other nodes or for a sync.
     spare_threads: AtomicUsize,
     /// Whether the kernel asks us about file locks.
     user_space_locks: bool,
@@ -199,8 +199,8 @@ impl<V: Volume> Shared<V> {
         opened.map(File::from).map_err(errno)
     }
 
-    /// Does what may wait for other nodes: on this thread if enough are left that serve the mount,
-    /// else on one of its own.
+    /// Does what may wait for other nodes, or for a program's sync: on this thread if enough are
+    /// left that serve the mount, else on one of its own.
     fn do_waiting(self: &Arc<Self>, job: impl FnOnce(&Arc<Self>) + Send + 'static) {
         let (take, give) = (Ordering::Acquire, Ordering::Release);
         let is_spare = self

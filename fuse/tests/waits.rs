@@ -97,9 +97,15 @@ impl Volume for Holding {
         is_held(path)
     }
     fn before(&self, op: &Op<'_>, _caller: Caller) -> Result<Flow, Errno> {
-        if let Op::Write { path, .. } | Op::Truncate { path, .. } | Op::Unlink { path } = op
-            && is_held(path)
-        {
+        let waits = match op {
+            Op::Write { path, .. } | Op::Truncate { path, .. } | Op::Unlink { path } => {
+                is_held(path)
+            }
+            // A slow disk, of which `may_wait` knows nothing.
+            Op::Fsync { .. } => true,
+            _ => false,
+        };
+        if waits {
             self.state.lock().waiting += 1;
             self.changed.notify_all();
             self.wait_until(|state| state.is_allowed);
@@ -110,7 +116,7 @@ impl Volume for Holding {
 }
 
 /// Mounts `backing` at `mnt`, both new in a directory; `None` where that cannot be done.
-fn mount(dir: &Path, volume: &Arc<Holding>) -> Option<Mounted> {
+fn mount(dir: &Path, volume: &Arc<Holding>, passthrough: bool) -> Option<Mounted> {
     if litefs_testkit::cannot_mount() {
         return None;
     }
@@ -121,7 +127,7 @@ fn mount(dir: &Path, volume: &Arc<Holding>) -> Option<Mounted> {
         mount_point,
         backing,
         allow_other: false,
-        passthrough: false,
+        passthrough,
         threads: 4,
         user_space_locks: false,
     };
@@ -135,7 +141,7 @@ fn nobody_is_served_before_the_volume_knows_of_the_mount() {
         asked_at_once: Some(dir.path().join("mnt/file")),
         ..Holding::default()
     });
-    let Some(mounted) = mount(dir.path(), &volume) else {
+    let Some(mounted) = mount(dir.path(), &volume, false) else {
         return;
     };
     assert!(
@@ -154,7 +160,7 @@ fn others_are_served_while_many_wait() {
     let dir = tempfile::tempdir().unwrap();
     let (backing, mount_point) = (dir.path().join("backing"), dir.path().join("mnt"));
     let volume = Arc::new(Holding::default());
-    let Some(mounted) = mount(dir.path(), &volume) else {
+    let Some(mounted) = mount(dir.path(), &volume, false) else {
         return;
     };
     let (ended, ends) = mpsc::channel();
@@ -208,4 +214,27 @@ fn others_are_served_while_many_wait() {
     assert_eq!(cut.len(), 100);
     assert!(!backing.join("held2/file").exists());
     assert_eq!(std::fs::read(backing.join("other")).unwrap(), b"other");
+}
+
+#[test]
+fn slow_syncs_do_not_wait_for_each_other() {
+    let dir = tempfile::tempdir().unwrap();
+    let volume = Arc::new(Holding::default());
+    let Some(mounted) = mount(dir.path(), &volume, true) else {
+        return;
+    };
+    let create = |n| File::create(dir.path().join(format!("mnt/file{n}"))).unwrap();
+    let files: Vec<File> = (0..WAITING).map(create).collect();
+    let sync = |file: File| std::thread::spawn(move || file.sync_data());
+    let programs: Vec<_> = files.into_iter().map(sync).collect();
+    let mut state = volume.state.lock();
+    let is_short = |state: &mut State| state.waiting < WAITING;
+    let waited = (volume.changed).wait_while_for(&mut state, is_short, PATIENCE / 4);
+    drop(state);
+    volume.allow();
+    for program in programs {
+        program.join().unwrap().unwrap();
+    }
+    mounted.unmount(false).unwrap();
+    assert!(!waited.timed_out(), "not all syncs had begun");
 }

@@ -629,9 +629,9 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
             Ok(node) => node,
             Err(e) => return reply.error(e),
         };
-        let (caller, may_wait) = (caller(req), self.shared.volume.may_wait(&node.path()));
+        let caller = caller(req);
         let is_watched = self.shared.watches_files && self.shared.volume.watches(&node.path());
-        (self.shared).do_hooked(may_wait || is_watched, move |s| {
+        self.shared.do_waiting(move |s| {
             let synced = s.fsync(&node, mark(fh), datasync, caller);
             match synced {
                 Ok(()) if is_watched => done(reply, s.finish(&node, Finish::Synced)),
@@ -674,12 +674,13 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         datasync: bool,
         reply: ReplyEmpty,
     ) {
-        let s = &self.shared;
-        let result = s.node(ino).and_then(|n| {
-            let dir = s.open_backing_file(&n.path(), libc::O_RDONLY | libc::O_DIRECTORY, 0)?;
-            sync(&dir, datasync)
+        self.shared.do_waiting(move |s| {
+            let result = s.node(ino).and_then(|n| {
+                let dir = s.open_backing_file(&n.path(), libc::O_RDONLY | libc::O_DIRECTORY, 0)?;
+                sync(&dir, datasync)
+            });
+            done(reply, result);
         });
-        done(reply, result);
     }
 
     fn statfs(&self, _req: &Request, _ino: INodeNo, reply: ReplyStatfs) {
