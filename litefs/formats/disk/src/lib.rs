@@ -14,6 +14,8 @@
 //! Files are plain [`std::fs::File`]s, always read and written at an offset, so that one handle
 //! serves a writer and any number of readers.
 
+pub mod parallel;
+
 use std::collections::HashMap;
 use std::ffi::OsString;
 use std::fmt;

@@ -10,7 +10,7 @@ use super::{
     Error, Fault, LogOptions, Older, Paths, RecordMeta, Sealed, State, encrypted, quarantine,
     quarantine_path, steps,
 };
-use litefs_disk::{Disk, OpenMode, Step};
+use litefs_disk::{Disk, OpenMode, Step, parallel};
 
 /// The state in which a log was found when it was opened.
 #[derive(Debug)]
@@ -187,12 +187,11 @@ impl Recovery<'_> {
     fn sync_root(&self) -> Result<(), Error> {
         let root = &self.paths.root;
         let parent = root.parent().filter(|dir| !dir.as_os_str().is_empty());
-        for dir in [Some(root.as_path()), parent].into_iter().flatten() {
-            self.disk
-                .sync_dir(steps::OPEN_SYNC, dir)
-                .map_err(|e| Error::io(steps::OPEN_SYNC, dir, e))?;
-        }
-        Ok(())
+        let dirs = Vec::from_iter([Some(root.as_path()), parent].into_iter().flatten());
+        parallel::try_each(&dirs, |dir| {
+            (self.disk.sync_dir(steps::OPEN_SYNC, dir))
+                .map_err(|e| Error::io(steps::OPEN_SYNC, dir, e))
+        })
     }
 
     fn scan_segments(&self) -> Result<Vec<Found>, Error> {

@@ -12,7 +12,7 @@ use litefs_mutation::mutated;
 use super::append::Writer;
 use super::segment::Segment;
 use super::{Error, Finding, Log, open, steps};
-use litefs_disk::OpenMode;
+use litefs_disk::{OpenMode, parallel};
 
 /// After so many syncs that follow one another within [`SOON_AFTER`], more are expected.
 const OFTEN: u32 = 64;
@@ -99,11 +99,14 @@ impl Log {
     }
 
     fn sync_file(&self, file: &File, first: Txid, dir_is_dirty: bool) -> Result<(), Error> {
-        self.sync_at(steps::SYNC, file, &self.paths.segment(first))?;
-        if dir_is_dirty {
-            self.sync_dir_at(steps::SYNC_DIR, &self.paths.segments)?;
+        let sync_data = || self.sync_at(steps::SYNC, file, &self.paths.segment(first));
+        if !dir_is_dirty {
+            return sync_data();
         }
-        Ok(())
+        parallel::try_each(&[false, true], |&is_dir| match is_dir {
+            false => sync_data(),
+            true => self.sync_dir_at(steps::SYNC_DIR, &self.paths.segments),
+        })
     }
 
     /// Returns whether the log takes nothing more before [`reopen`](Log::reopen).

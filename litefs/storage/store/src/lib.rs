@@ -507,7 +507,7 @@ impl Store {
     }
 }
 
-/// Makes the directory of a new database in `metas`, durably.
+/// Makes the directory of a new database in `metas` durably, in the time of one sync.
 fn make_meta(disk: &dyn Disk, metas: &Path, name: &DbName) -> Result<PathBuf, DbError> {
     let meta = metas.join(format!("{:016x}", rand::random::<u64>()));
     disk.create_dir_all(steps::MAKE_DIR, &meta)
@@ -516,9 +516,8 @@ fn make_meta(disk: &dyn Disk, metas: &Path, name: &DbName) -> Result<PathBuf, Db
     let write = || {
         let file = disk.open(steps::MAKE_NAME, &path, OpenMode::Truncate)?;
         disk.write_all_at(steps::WRITE_NAME, &file, name_file(name).as_bytes(), 0)?;
-        disk.sync_all(steps::MAKE_SYNC, &file)?;
-        disk.sync_dir(steps::MAKE_SYNC, &meta)?;
-        disk.sync_dir(steps::MAKE_SYNC, metas)
+        let all = [file, fs::File::open(&meta)?, fs::File::open(metas)?];
+        parallel::try_each(&all, |file| disk.sync_all(steps::MAKE_SYNC, file))
     };
     write()
         .inspect_err(|_| _ = remove_if_unused(&meta))
@@ -577,4 +576,26 @@ fn read_name(path: &Path) -> Result<DbName, String> {
     }
     name.parse()
         .map_err(|e: litefs_base::DbNameError| e.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Barrier;
+
+    use super::*;
+
+    #[test]
+    fn the_three_syncs_of_a_new_directory_wait_together() {
+        #[derive(Debug)]
+        struct Slow(Barrier);
+        impl Disk for Slow {
+            fn sync_all(&self, _: litefs_base::disk::Step, _: &fs::File) -> io::Result<()> {
+                self.0.wait();
+                Ok(())
+            }
+        }
+        let (metas, name) = (tempfile::tempdir().unwrap(), "a.db".parse().unwrap());
+        let meta = make_meta(&Slow(Barrier::new(3)), metas.path(), &name).unwrap();
+        assert_eq!(read_name(&meta.join("name")), Ok(name));
+    }
 }

@@ -1,4 +1,5 @@
 use super::*;
+use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::thread;
 
@@ -133,4 +134,23 @@ fn callers_of_sync_share_it() {
     });
     let syncs = disk.steps().iter().find(|s| s.0 == steps::SYNC).unwrap().1;
     assert_eq!(syncs, 1);
+}
+
+#[test]
+fn a_new_log_needs_two_rounds_of_syncs_for_its_first_record() {
+    /// No sync ends before a second one has begun.
+    #[derive(Debug)]
+    struct Pairing(std::sync::Barrier);
+    impl Disk for Pairing {
+        fn change(&self, step: Step, change: &mut dyn FnMut() -> io::Result<()>) -> io::Result<()> {
+            if [steps::OPEN_SYNC, steps::SYNC, steps::SYNC_DIR].contains(&step) {
+                self.0.wait();
+            }
+            change()
+        }
+    }
+    let (dir, disk) = (tempdir(), Pairing(std::sync::Barrier::new(2)));
+    let (log, _) = Log::open(Arc::new(disk), dir.path(), options()).unwrap();
+    let appended = fill_synced(&log, 1);
+    check(&log, &appended);
 }

@@ -32,6 +32,9 @@ pub fn map<T: Sync, R: Send>(items: &[T], job: impl Fn(&T) -> R + Sync) -> Vec<R
 }
 
 /// Like [`map`], for jobs that can fail. Runs all of them, and returns the first error.
+///
+/// # Errors
+/// Those of `job`.
 pub fn try_each<T: Sync, E: Send>(
     items: &[T],
     job: impl Fn(&T) -> Result<(), E> + Sync,
@@ -40,6 +43,9 @@ pub fn try_each<T: Sync, E: Send>(
 }
 
 /// Creates an empty file durably, in the time of one sync. Only its existence has a meaning.
+///
+/// # Errors
+/// As `open(2)` and `fsync(2)`.
 pub fn create_marker(path: &Path) -> io::Result<()> {
     let dir = File::open(path.parent().unwrap_or(path))?;
     try_each(&[File::create(path)?, dir], File::sync_all)
