@@ -147,11 +147,9 @@ pub(crate) fn run(args: &Args) -> ! {
 
 impl Worker {
     fn writes(&mut self) {
-        if self.database.workload.is_alone() {
-            // The lock of a program that was killed: SQLite's `unix-dotfile` leaves it to people.
-            let lock = self.args.dir.join(self.database.name() + ".lock");
-            let _ = std::fs::remove_dir(lock);
-        }
+        // The lock of a program that was killed: SQLite's `unix-dotfile` leaves it to people.
+        let mut old_lock = (self.database.workload.is_alone())
+            .then(|| self.args.dir.join(self.database.name() + ".lock"));
         let (mut connection, mut close_at) = (None, None);
         let high = ((self.args.node as u64 + 1) * 1000 + self.args.incarnation) * 100 + self.number;
         let mut id = i64::try_from(high * 1_000_000).unwrap_or(0);
@@ -160,6 +158,10 @@ impl Worker {
             if self.database.workload.is_alone() && !self.is_primary() {
                 connection = None;
                 continue;
+            }
+            // Not earlier, because the program may have started before the mount.
+            if let Some(lock) = old_lock.take() {
+                let _ = std::fs::remove_dir(lock);
             }
             if connection.is_none() {
                 let keeps = self.database.workload.keeps_connections(&mut self.dice);
