@@ -71,7 +71,8 @@ pub(crate) struct Shared<V: Volume> {
     repeats: crate::openers::Repeats,
 }
 
-/// Session threads that never wait for other nodes. With the cache they never wait for the volume.
+/// Session threads that never wait for other nodes, and run no program's sync. With the cache they
+/// never wait for the volume.
 pub(crate) const KEPT_THREADS: usize = 2;
 
 fn caller(req: &Request) -> Caller {
@@ -199,9 +200,9 @@ impl<V: Volume> Shared<V> {
         opened.map(File::from).map_err(errno)
     }
 
-    /// Does what may wait for other nodes, or for a program's sync: on this thread if enough are
-    /// left that serve the mount, else on one of its own.
-    fn do_waiting(self: &Arc<Self>, job: impl FnOnce(&Arc<Self>) + Send + 'static) {
+    /// Runs a job that may wait for other nodes or for a sync. It gets a thread of its own if too
+    /// few would be left to serve the mount.
+    fn do_waiting<J: FnOnce(&Arc<Self>) + Send + 'static>(self: &Arc<Self>, job: J) {
         let (take, give) = (Ordering::Acquire, Ordering::Release);
         let is_spare = self
             .spare_threads
@@ -211,8 +212,11 @@ impl<V: Volume> Shared<V> {
             job(self);
             self.spare_threads.fetch_add(1, give);
         } else {
-            let shared = self.clone();
-            std::thread::spawn(move || job(&shared));
+            let (shared, (sender, jobs)) = (self.clone(), std::sync::mpsc::sync_channel::<J>(1));
+            match std::thread::Builder::new().spawn(move || jobs.recv().map(|job| job(&shared))) {
+                Ok(_) => drop(sender.send(job)),
+                Err(_) => job(self), // the process is at its limit of threads
+            }
         }
     }
 

@@ -317,7 +317,7 @@ pub trait LockHooks {
 /// The calls from the mount to its owner.
 ///
 /// `before` may refuse an operation by an errno and may block for as long as the operation may
-/// take. It runs on a session thread (see `may_wait`), so it must not touch the mount, except
+/// take. It may run on a session thread (see `may_wait`), so it must not touch the mount, except
 /// through [`Current`](crate::Current). `open` may touch the mount if `open_may_block` said so.
 pub trait Volume: LockHooks + Send + Sync + 'static {
     /// Returns a virtual file's content, if the path names one.
@@ -400,8 +400,8 @@ pub trait Volume: LockHooks + Send + Sync + 'static {
     fn released(&self, path: &Path, writable: bool, mark: u8);
 
     /// Returns whether [`before`](Volume::before) may wait for other nodes when a file is written,
-    /// cut, synced or removed: a thread of its own does it then, if too few would be left to serve
-    /// the mount.
+    /// cut or removed: a thread of its own does it then, if too few would be left to serve the
+    /// mount. Every sync is treated so.
     fn may_wait(&self, _path: &Path) -> bool {
         false
     }

@@ -223,6 +223,11 @@ fn slow_syncs_do_not_wait_for_each_other() {
     let Some(mounted) = mount(dir.path(), &volume, true) else {
         return;
     };
+    if !mounted.passthrough() {
+        litefs_testkit::note_skip("the kernel has no passthrough");
+        mounted.unmount(false).unwrap();
+        return;
+    }
     let create = |n| File::create(dir.path().join(format!("mnt/file{n}"))).unwrap();
     let files: Vec<File> = (0..WAITING).map(create).collect();
     let sync = |file: File| std::thread::spawn(move || file.sync_data());
