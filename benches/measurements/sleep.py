@@ -65,7 +65,8 @@ def sleepy(options: Options, layout: Layout, can_wake: bool) -> Iterator[Platfor
         wake = {"wake": f"http://127.0.0.1:{WAKE}/{{hostname}}"} if can_wake else {}
         stop(list(site.nodes.values()))
         for region in site.regions:
-            section = {"sleep": {"after": "5s", **wake}}
+            # A start waits for the last lease, which is longer for 15 seconds after a wake.
+            section = {"sleep": {"after": "20s", **wake}}
             site.installed[region].configure([], site.config(region) | section)
             server = stack.enter_context(platform.server(region))
             threading.Thread(target=server.serve_forever, daemon=True).start()

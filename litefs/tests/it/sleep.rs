@@ -293,6 +293,24 @@ fn all_sleep_after_their_job_and_their_upload_and_a_follower_wakes_them() {
 }
 
 #[test]
+fn a_woken_voter_asks_for_the_lease_of_a_busy_machine() {
+    let dir = litefs_testkit::fixture!();
+    let platform = Platform::start(dir.path(), [1, 0], false);
+    drop(platform.socket(0));
+    platform.until_awake_count(0);
+    for node in platform.nodes.lock().unwrap().iter_mut() {
+        node.options.lease = (node.options.lease.take()).map(|it| it.replace(", ttl: 2s", ""));
+    }
+    let _socket = platform.socket(0);
+    let row = &platform.json(0, "status")["nodes"][0];
+    let is_late = row["upMs"].as_u64().unwrap() > 12_000;
+    assert!(
+        row["leaseLength"]["ms"].as_u64().unwrap() >= 2500 || is_late,
+        "{row}"
+    );
+}
+
+#[test]
 fn voters_stay_awake_while_their_wake_fails() {
     let dir = litefs_testkit::fixture!();
     let platform = Platform::start(dir.path(), [1, 0], false);

@@ -158,6 +158,10 @@ fn deploys(
     backups: &Arc<Backups>,
 ) -> (Arc<Site>, Arc<Sleeper>) {
     let note = sleep::read_note(config);
+    if let (Some(_), Some(elected)) = (note.slept_ms(), &joined.elected) {
+        // A wake boots the programs of all voters at once, and no stall is measured yet.
+        elected.election.cluster.expect_load();
+    }
     let site = Arc::new(Site {
         ledger: joined.ledger(),
         roles: joined.roles.clone(),
