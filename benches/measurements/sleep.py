@@ -66,7 +66,7 @@ def sleepy(options: Options, layout: Layout, can_wake: bool) -> Iterator[Platfor
         stop(list(site.nodes.values()))
         for region in site.regions:
             # A start waits for the last lease, which is longer for 15 seconds after a wake.
-            section = {"sleep": {"after": "20s", **wake}}
+            section = {"sleep": {"after": "25s", **wake}}
             site.installed[region].configure([], site.config(region) | section)
             server = stack.enter_context(platform.server(region))
             threading.Thread(target=server.serve_forever, daemon=True).start()

@@ -84,7 +84,7 @@ impl Cluster {
                     let timing = inner.distances.timing();
                     // Only the distance counts. A stall's lease would delay this node's next start.
                     let for_distance = needed_lease(inner.distances.far(), Duration::ZERO);
-                    inner.promise.prepare(for_distance.min(timing.lease));
+                    inner.promise.prepare(for_distance.min(timing.lease), timing.lease);
                     unanswered = match inner.leases.is_backed(&inner.metrics.borrow_watched()) {
                         true => Duration::ZERO,
                         false => unanswered + interval.min(timing.heartbeat),

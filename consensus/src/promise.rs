@@ -45,6 +45,13 @@ struct State {
     is_writing: bool,
 }
 
+impl State {
+    /// A file that is a little too long only delays a start, so small changes are not written.
+    fn is_far_longer_than(&self, lease: Duration) -> bool {
+        lease < self.longest * 2 / 3
+    }
+}
+
 /// This node's promises.
 #[derive(Debug)]
 pub(crate) struct Promise {
@@ -128,8 +135,7 @@ impl Promise {
                 place: place.or(old.place.filter(|_| old.to == Some(to))),
             },
         };
-        // A file that is a little too long only delays a start, so small changes are not written.
-        let may_shorten = asked.lease < state.longest * 2 / 3
+        let may_shorten = state.is_far_longer_than(asked.lease)
             && (until <= now + asked.promise || mutated!(ShortensAtOnce));
         if asked.lease > state.longest || may_shorten {
             self.store(&mut state, asked.lease);
@@ -137,11 +143,15 @@ impl Promise {
         timing.lease
     }
 
-    /// Lets the file allow a lease before any node asks for it. It promises nothing.
-    pub(crate) fn prepare(self: &Arc<Self>, lease: Duration) {
+    /// Lets a leader's file allow a lease before any node asks for it. It promises nothing.
+    ///
+    /// A leader makes no promises, so its file also follows `asked` down here.
+    pub(crate) fn prepare(self: &Arc<Self>, lease: Duration, asked: Duration) {
         let mut state = self.state.lock();
         if lease > state.longest {
             self.store(&mut state, lease);
+        } else if state.is_far_longer_than(asked) && state.made.until <= TypeConfig::now() {
+            self.store(&mut state, asked);
         }
     }
 

@@ -251,6 +251,22 @@ fn an_expected_load_lengthens_the_successors_lease_for_a_while() {
 }
 
 #[test]
+fn a_leader_that_was_elected_under_load_starts_quickly_once_that_is_over() {
+    across(&[Iad, Iad, Iad], None, 1, |mut world| async move {
+        world.kill(1);
+        (2..=3).for_each(|id| world.cluster(id).expect_load());
+        let leader = world.leader_except(&[1]).await;
+        assert_eq!(world.timing_of(leader).lease, ms(2500));
+        world.sleep(ms(20_000)).await;
+        world.kill(leader);
+        world.start(leader).await.unwrap();
+        world.sleep(ms(600)).await;
+        let (node, cluster) = world.node(leader).unwrap();
+        assert!(!node.enter(|| cluster.inner.promise.is_starting()));
+    });
+}
+
+#[test]
 fn rest_and_work_in_turn_do_not_look_like_stalls() {
     across(THREE, None, 1, |world| async move {
         let before = world.timing_of(1).lease;
