@@ -76,7 +76,7 @@ def make_network() -> None:
             run("ip", "-n", name, "link", "set", device, "up")
 
 
-def make_root(name: str) -> Path:
+def make_root(name: str, secret: Path) -> Path:
     root, examples = systemd_root(name), TOP / "examples/deploy"
     units = root / "etc/systemd/system"
     (units / "litefs.service.d").mkdir(parents=True)
@@ -85,6 +85,7 @@ def make_root(name: str) -> Path:
     shutil.copy(examples / "sleep/sleep.conf", units / "litefs.service.d")
     config = CONFIG.replace("NAME", name).replace("IS_CANDIDATE", str(name in VOTERS).lower())
     (root / "etc/litefs.yml").write_text(config)
+    shutil.copy(secret, root / "etc")
     return root
 
 
@@ -95,11 +96,13 @@ class Site:
         self.shared, self.row_count = Path("shared").resolve(), 0
         self.shared.mkdir()
         (self.shared / "app.py").write_text(PROGRAM)
+        secret = Path("litefs.secret")
+        run(litefs, "secret", "new", secret)
         make_network()
         self.machines: dict[str, str] = {}
         for name in ADDRESSES:
             machine = systemd_container(
-                make_root(name),
+                make_root(name, secret),
                 *[f"--network=ns:/run/netns/{name}", f"--volume={self.shared}:/shared"],
                 *[f"--add-host={other}:{address}" for other, address in ADDRESSES.items()],
                 f"--volume={litefs}:/usr/local/bin/litefs:ro",
